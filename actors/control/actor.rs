@@ -102,6 +102,7 @@ impl Control {
             has_peers,
         } = options;
         let core = ControlCore::load(node, first_parameters, rows)?.signing_with(&node_key);
+
         let status = ControlStatus {
             readiness: Readiness::Joining,
             serves_when_cut_off: false,
@@ -116,6 +117,7 @@ impl Control {
             linked: ArcSwap::default(),
             clock: LeaseClock::start(),
         });
+
         let (sender, receiver) = oneshot::channel();
         let actor = ControlActor {
             core,
@@ -134,6 +136,7 @@ impl Control {
             on_cluster,
             layouts: PublishedLayouts::default(),
         };
+
         let actor = actor.start();
         receiver.await.map_err(|_| StartError::Stopped)??;
         Ok(Control { actor, shared })
@@ -384,6 +387,7 @@ impl ControlActor {
                 Effect::Report(status) => self.report(status),
             }
         }
+
         if let Some(tick) = self.quiet_tick.take_if(|_| !self.core.is_quiet()) {
             context.cancel_future(tick);
             self.schedule_tick(context);
@@ -427,23 +431,12 @@ impl ControlActor {
             .map(|(peer, _)| *peer)
             .collect();
         let before = self.shared.linked.swap(Arc::new(up.clone()));
-        for peer in before.difference(&up) {
-            self.run(
-                Event::Link {
-                    peer: *peer,
-                    is_up: false,
-                },
-                context,
-            );
+
+        for &peer in before.difference(&up) {
+            self.run(Event::Link { peer, is_up: false }, context);
         }
-        for peer in up.difference(&before) {
-            self.run(
-                Event::Link {
-                    peer: *peer,
-                    is_up: true,
-                },
-                context,
-            );
+        for &peer in up.difference(&before) {
+            self.run(Event::Link { peer, is_up: true }, context);
         }
     }
 

@@ -40,7 +40,7 @@ impl ClockCorrections {
 
     /// The latest time of issue that a revocation of this `date` refuses at `now`.
     pub fn revoked_up_to_ms(&self, date: RevocationDate, now: WallMs) -> u64 {
-        // A date that has come locks nobody out. It counts in full, because the correction may have
+        // A date in the past locks nobody out. It counts in full, because the correction may have
         // been the error.
         if date.unix_ms <= now.0 {
             return date.unix_ms;

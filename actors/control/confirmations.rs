@@ -46,12 +46,14 @@ impl Confirmations {
             decree.number <= durable.decided(),
             "a decree is durable before it is announced"
         );
+
         let number = self.next_change;
         let mut actions = send_decree(
             &decree,
             pending.as_ref().map(|_| number),
             peers.linked().iter(),
         );
+
         if let Some(pending) = pending {
             self.next_change += 1;
             let change = UnconfirmedChange {
@@ -110,6 +112,7 @@ impl Confirmations {
                 actions.extend(send_decree(&change.decree, Some(*number), missing));
                 return true;
             };
+
             actions.extend(change.pending.answer(result));
             false
         });

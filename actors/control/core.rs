@@ -135,6 +135,7 @@ impl ControlCore {
         if self.is_news(&event) {
             self.exchanges.record_news(self.uptime_ms);
         }
+
         match event {
             Event::Start {
                 token_key,
@@ -230,23 +231,28 @@ impl ControlCore {
         self.status.mark_stale();
         let deferred = self.exchanges.start_tick();
         self.summarise(deferred);
+
         if self.status.has_joined() && self.lacks_secret() {
             // The disk was full when the node started.
             self.queue_own(OwnUpdate::Secret);
         }
+
         // Layout changes wait for this node's tracker. An earlier update may have hit a full disk
         // or a crash.
         self.queue_own(OwnUpdate::Progress);
+
         let actions = self
             .confirmations
             .tick(&self.durable, &self.peers, uptime_ms);
         self.carry_out(actions);
+
         self.proposals
             .move_electorate(&self.durable, &self.peers, uptime_ms);
         let action = self
             .upgrade
             .next_step(&self.durable, self.proposals.under_way());
         self.carry_out(action);
+
         let actions = self.absences.tick(
             &self.durable,
             &self.peers,
@@ -254,6 +260,7 @@ impl ControlCore {
             self.proposals.is_idle(),
         );
         self.carry_out(actions);
+
         if self.queue.in_flight().is_some() {
             self.proposals.record_busy_disk();
         }
@@ -261,8 +268,10 @@ impl ControlCore {
             .proposals
             .tick(&self.durable, &mut self.clock, &self.peers, uptime_ms);
         self.carry_out(actions);
+
         let actions = self.voter.tick(&self.durable);
         self.carry_out(actions);
+
         let periodic = self.exchanges.periodic(uptime_ms, self.peers.linked());
         self.summarise(periodic);
     }
@@ -417,6 +426,7 @@ impl ControlCore {
         };
         let (rows, replaced_layout) = self.durable.commit(&change);
         self.clock.observe(change.delta.newest_ms());
+
         if change.delta.electorate > 0 {
             self.status.mark_stale();
         }
@@ -425,6 +435,7 @@ impl ControlCore {
             self.status.mark_stale();
             self.queue_own(OwnUpdate::Progress);
         }
+
         let trusted_before = self
             .peers
             .update_trusted(&self.durable, change.position.is_some());
@@ -438,6 +449,7 @@ impl ControlCore {
             // These rows were admitted from any peer.
             self.queue.drop_rows_without_cluster();
         }
+
         self.after_persist(then, &rows);
         if let Some(before) = trusted_before {
             self.summarise(self.peers.newly_trusted(&before));
@@ -516,11 +528,15 @@ impl ControlCore {
             }
             return;
         }
+
+        // The acceptor stays silent if it may not vote, or if the decree's stamps are too far
+        // ahead.
         let is_ahead = matches!(&request, DecreeMessage::Accept { decree, .. }
             if self.clock.is_stamped_ahead(self.durable.state(), from, decree));
         if is_ahead || !self.status.may_promise(&self.durable, &self.peers, number) {
             return;
         }
+
         self.proposals.record_activity();
         let mut acceptor = self.durable.acceptor().clone();
         let Some(answer) = acceptor.answer(request) else {
@@ -637,25 +653,25 @@ impl ControlCore {
                 whole,
             } => {
                 let state = Box::new(ControlState::from_peer(&rows));
-                let push = if whole.is_some() {
-                    DiskQueue::push_first
-                } else {
-                    DiskQueue::push_for_peer
-                };
+                if !self.may_merge(&state) {
+                    return;
+                }
+
+                let has_whole_buckets = whole.is_some();
                 let senders = if is_broadcast {
                     Vec::new()
                 } else {
                     vec![(from, whole)]
                 };
-                if self.may_merge(&state) {
-                    push(
-                        &mut self.queue,
-                        Job::MergeRows {
-                            senders,
-                            state,
-                            cluster: envelope.cluster,
-                        },
-                    );
+                let job = Job::MergeRows {
+                    senders,
+                    state,
+                    cluster: envelope.cluster,
+                };
+                if has_whole_buckets {
+                    self.queue.push_first(job);
+                } else {
+                    self.queue.push_for_peer(job);
                 }
             }
             ControlMessage::Decided { change, decree } => {
@@ -708,12 +724,8 @@ impl ControlCore {
             ControlMessage::LayoutWanted { after } => self.send_layout(from, *after),
             // The peer does not know yet that it lost its role.
             ControlMessage::Summary { .. } if envelope.cluster.is_some() => {
-                self.send_layout(
-                    from,
-                    self.peers
-                        .oldest_trusted_version(&self.durable)
-                        .saturating_sub(1),
-                );
+                let oldest_trusted = self.peers.oldest_trusted_version(&self.durable);
+                self.send_layout(from, oldest_trusted.saturating_sub(1));
             }
             ControlMessage::Rows { rows, .. } => {
                 let offered = ControlState::from_peer(rows);

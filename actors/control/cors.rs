@@ -80,6 +80,7 @@ impl CorsRule {
         if self.allowed_origins.is_empty() || self.allowed_methods.is_empty() {
             return Err(CorsError::Empty { rule });
         }
+
         let is_text = |text: &String| {
             (1..=CONTROL_TEXT_BYTES_MAX).contains(&text.len())
                 && text.bytes().all(|b| b.is_ascii_graphic())
@@ -100,6 +101,7 @@ impl CorsRule {
         if !is_fine || !id_is_fine {
             return Err(CorsError::Text { rule });
         }
+
         let mut patterns = self.allowed_origins.iter().chain(&self.allowed_headers);
         if let Some(pattern) = patterns.find(|pattern| pattern.matches('*').count() > 1) {
             return Err(CorsError::Wildcards {
@@ -107,6 +109,7 @@ impl CorsRule {
                 pattern: pattern.clone(),
             });
         }
+
         if let Some(method) = self
             .allowed_methods
             .iter()

@@ -242,6 +242,7 @@ impl DurableState {
             ),
             "the decrees that a member of a cluster holds only grow"
         );
+
         let rows = delta.to_rows();
         self.store_format = self.due_raise(change).unwrap_or(self.store_format);
         self.row_bytes
@@ -252,6 +253,8 @@ impl DurableState {
         if let Some(acceptor) = acceptor {
             self.acceptor.clone_from(acceptor);
         }
+
+        // A merge cannot remove rows, so the state is rebuilt without the dropped ones.
         if !dropped.is_empty() {
             let mut kept = self.state.to_rows();
             kept.retain(|(key, _)| !dropped.contains(key));
@@ -260,6 +263,7 @@ impl DurableState {
         }
         self.state.merge_with(delta);
         self.digests.put(&rows);
+
         if change.keeps_layout() {
             return (rows, None);
         }

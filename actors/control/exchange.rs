@@ -109,10 +109,10 @@ pub(super) fn in_messages(
             .sum();
         let count = messages.len();
         match messages.last_mut() {
-            Some(message) if bytes + added <= CONTROL_MESSAGE_BYTES_MAX => {
+            Some((its_buckets, its_rows)) if bytes + added <= CONTROL_MESSAGE_BYTES_MAX => {
                 bytes += added;
-                message.0.push(bucket);
-                message.1.extend(rows);
+                its_buckets.push(bucket);
+                its_rows.extend(rows);
             }
             Some(_) if count == CONTROL_MESSAGES_PER_EXCHANGE => break,
             Some(_) | None => {

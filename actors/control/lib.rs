@@ -41,6 +41,7 @@ mod peers;
 mod proposals;
 mod revocation;
 mod rows;
+mod signature;
 mod snapshot;
 mod stamps;
 mod state;
@@ -67,8 +68,9 @@ pub use names::{AdminTokenId, Alias, FreeText, KeyId, NameError, SecretKey};
 pub use new_cluster::{NewCluster, NewClusterError};
 pub use revocation::Revocation;
 pub use rows::{Row, RowError};
+pub use signature::LayoutSignature;
 pub use snapshot::{
     AccessKey, AdminToken, Bucket, ControlSnapshot, DeletedBucket, Permissions, Prefixes, Trusted,
 };
-pub use state::{ControlState, LayoutSignature};
+pub use state::ControlState;
 pub use status::{ControlStatus, Readiness};

@@ -66,6 +66,7 @@ impl NewCluster {
             .into_iter()
             .filter(|other| *other != old)
             .collect();
+
         let stamp = Stamp {
             time_ms: now.0,
             node,
@@ -75,6 +76,8 @@ impl NewCluster {
             cluster: Some(ClusterId(layout.id().0)),
             decided: position.decided + 1,
         };
+
+        // Buckets and keys stay. All that describes the old cluster's nodes goes.
         let mut after = ControlState {
             electorate: layout.number,
             layouts: [(layout.number, Arc::new(layout))].into(),
@@ -87,6 +90,8 @@ impl NewCluster {
             ..state
         };
         after.merge_with(&after.revoking(None, now.0));
+
+        // An empty value drops a row.
         let mut written = after.to_rows();
         let keys: BTreeSet<&[u8]> = written.iter().map(|(key, _)| key.as_slice()).collect();
         let dropped = rows
@@ -95,6 +100,7 @@ impl NewCluster {
         let dropped: Vec<Row> = dropped.map(|(key, _)| (key.clone(), Vec::new())).collect();
         written.extend(dropped);
         written.extend([position_row(position), acceptor_row(&Acceptor::default())]);
+
         let shards_held = current.assignment.shards_on(old).min(SHARD_COUNT);
         Ok(NewCluster {
             version: current.number,

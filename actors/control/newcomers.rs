@@ -56,6 +56,7 @@ impl Absences {
         if !voters.contains(&node) || next_step(layout, &voters, &nodes).is_none() {
             return Vec::new();
         }
+
         // Only a node with a role in the newest version, or in the one that repeats an older one,
         // can sign that.
         let may_sign = layout.version().roles.contains_key(&node)
@@ -71,6 +72,7 @@ impl Absences {
                     .map(Action::Submit),
             );
         }
+
         let report = ControlMessage::Absent { version, nodes };
         actions.extend(
             voters
@@ -153,6 +155,8 @@ fn next_step(
             .filter(|older| older.number <= number);
         !voters.contains(node) && !older.any(|older| older.roles.contains_key(node))
     };
+
+    // The newest version is a withdrawal already. It must not wait for the absent new nodes.
     if let Some(repeated) = repeated_version(layout) {
         let is_awaited = |node: &NodeId| {
             layout
@@ -169,11 +173,13 @@ fn next_step(
             may_miss_data: false,
         });
     }
+
     let back_to = layout.reads_by();
     // A withdrawal would wait for an absent node of the older version, and writes with it. Going on
     // without that node would count it as synced although it may lack acknowledged writes, which
     // only an operator may risk.
     let would_end = absent.iter().all(|node| is_new_since(back_to, node));
+
     // Conditional writes need a majority in every consistency mode.
     let is_blocked = |set: &ReplicaSet| {
         set.nodes.len() - set.count(absent) < set.write_quorum.max(set.majority())

@@ -66,6 +66,7 @@ impl OwnRows {
         let node = durable.node();
         let state = durable.state();
         let mut delta = ControlState::default();
+
         match update {
             OwnUpdate::Secret => {
                 let secret = ClusterSecret {
@@ -98,6 +99,7 @@ impl OwnRows {
             // The layout has moved on. The shards are compared again for the current version.
             OwnUpdate::Synced { .. } => {}
         }
+
         let is_new = state
             .incarnations
             .get(&node)

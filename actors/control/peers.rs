@@ -117,6 +117,7 @@ impl KnownPeers {
         if self.trusted != Trusted::Anyone {
             return self.trusted.contains(from) || is_on(Mutation::NodeWithoutRoleObeyed);
         }
+
         if envelope.cluster.is_some() {
             // The first layout is being persisted.
             let first = durable
@@ -124,6 +125,8 @@ impl KnownPeers {
                 .map(|(_, first)| ControlState::from_peer(&first.rows));
             return first.is_some_and(|first| first.current_layout().roles.contains_key(&from));
         }
+
+        // Before the first layout, the only valid decree is one that founds the cluster.
         if let ControlMessage::Rows { rows, .. } = &mut envelope.message {
             rows.retain(|(key, _)| is_kept_before_layout(key));
         }
@@ -169,9 +172,14 @@ impl KnownPeers {
     ) -> Option<ControlMessage> {
         let is_within_limit =
             self.trusted.contains(to) || self.layout_sent.len() < LAYOUT_ANSWERS_PER_TICK_MAX;
-        if !self.trusted.contains(self.node) || !is_within_limit || !self.layout_sent.insert(to) {
+        if !self.trusted.contains(self.node) || !is_within_limit {
             return None;
         }
+        let is_first_of_tick = self.layout_sent.insert(to);
+        if !is_first_of_tick {
+            return None;
+        }
+
         let state = durable.state();
         let mut public = ControlState {
             staged_roles: state.staged_roles.clone(),
@@ -183,6 +191,7 @@ impl KnownPeers {
             format: state.format,
             ..ControlState::default()
         };
+
         let newer = state.layouts.iter().filter(|(number, _)| **number > after);
         for (number, version) in newer.take(LAYOUT_ANSWER_VERSIONS_MAX) {
             public.layouts.insert(*number, Arc::clone(version));
@@ -191,6 +200,7 @@ impl KnownPeers {
                 .layout_signatures
                 .extend(signature.map(|signature| (*number, signature.clone())));
         }
+
         Some(ControlMessage::Rows {
             is_broadcast: true,
             rows: public.to_rows(),
@@ -208,6 +218,7 @@ impl KnownPeers {
         if self.trusted.contains(to) || is_on(Mutation::SecretsSentToNodeWithoutRole) {
             return Some(envelope);
         }
+
         let public = |mut rows: Vec<Row>| {
             rows.retain(|(key, _)| is_public(key));
             (!rows.is_empty()).then_some(ControlMessage::Rows {
@@ -230,6 +241,7 @@ impl KnownPeers {
             | ControlMessage::StoreRaised { .. }
             | ControlMessage::Decree(_) => return None,
         };
+
         Some(Envelope {
             decided: 0,
             decreed: 0,

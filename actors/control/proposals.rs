@@ -8,8 +8,9 @@ use super::entities::ClusterFormat;
 use super::event::RequestId;
 use super::message::ControlMessage;
 use super::peers::KnownPeers;
+use super::signature::LayoutSignature;
 use super::stamps::HybridClock;
-use super::state::{ControlState, LayoutSignature};
+use super::state::ControlState;
 use super::work::{Action, Job};
 use crate::layout::LayoutParameters;
 use ed25519_dalek::SigningKey;
@@ -145,6 +146,7 @@ impl Proposals {
         if voters.is_empty() {
             return self.begin_before_first_layout(durable, clock, has_joined, pending);
         }
+
         let number = durable.decided() + 1;
         if voters != BTreeSet::from([self.node]) {
             let mut proposer = Proposer::new(
@@ -165,12 +167,14 @@ impl Proposals {
             // longer.
             return if has_rival { Vec::new() } else { requests };
         }
+
         if let Some(open) = durable.acceptor().accepted(number) {
             // The only voter accepted this decree, so it is chosen. A node that does not vote
             // proposed it.
             self.commands.push_front(pending);
             return vec![Action::Run(apply(&open.decree))];
         }
+
         match self.compute_decree(durable, clock, &pending.command) {
             Ok(Some(decree)) => self.open(number, pending, Some(decree), None),
             unchanged => pending.answer(unchanged.map(|_| ())),
@@ -196,6 +200,7 @@ impl Proposals {
         if !proposer.on_reply(from, answer) {
             return Vec::new();
         }
+
         match proposer.stage() {
             ProposerPhase::Promised => self.propose(durable, clock),
             ProposerPhase::Chosen => proposer
@@ -332,6 +337,7 @@ impl Proposals {
                 missing,
             })));
         }
+
         actions.extend(self.complete_abandoned(durable, clock, uptime_ms));
         let Some(Proposal {
             since_ms,
@@ -352,6 +358,8 @@ impl Proposals {
             }
             return actions;
         }
+
+        // The command has timed out. If its decree was proposed, it may still be chosen.
         let missing: Vec<NodeId> = proposer.waits_for().into_iter().collect();
         let error = match (proposer.has_proposed(), *number) {
             (true, _) => ControlError::Undecided { missing },
@@ -383,6 +391,7 @@ impl Proposals {
             return Vec::new();
         };
         let refuse = |error| vec![Action::Answer(request, Err(error))];
+
         match &pending.command {
             Command::StageLayout { .. } | Command::RevertLayout => {
                 let stamp = clock.next_stamp(durable.state());
@@ -437,6 +446,7 @@ impl Proposals {
             ..ControlState::default()
         }
         .to_rows();
+
         let attempt = clock.next_attempt(durable.state());
         let is_alone = first.founders == BTreeSet::from([self.node])
             && durable.acceptor().accepted(1).is_none();
@@ -504,6 +514,7 @@ impl Proposals {
             &self.first_parameters,
             command.clone(),
         )?;
+
         if let Some(version) = delta.layouts.values().find(|version| version.number > 1) {
             // Every node that lacks the version must trust its signer. A withdrawal repeats a
             // version that cannot have retired, and its nodes may be the only ones that run.
@@ -520,6 +531,7 @@ impl Proposals {
                 .layout_signatures
                 .extend(signature.map(|signature| (version.number, signature)));
         }
+
         let rows = state.gain(&delta).to_rows();
         let decree = Decree {
             number: durable.decided() + 1,
@@ -545,6 +557,7 @@ impl Proposals {
             self.open_since = Some((number, uptime_ms));
             return Vec::new();
         };
+
         let decree = (*accepted.decree).clone();
         let voters = if decree.founders.is_empty() {
             durable.state().voters()
@@ -559,6 +572,7 @@ impl Proposals {
         if self.proposal.is_some() || uptime_ms < due_ms {
             return Vec::new();
         }
+
         self.open_since = Some((number, uptime_ms));
         let attempt = clock.next_attempt(durable.state());
         let proposer = Some(match number {

@@ -326,6 +326,7 @@ impl ControlSnapshot {
             .map_or(spare, |secret| &secret.token_key);
         let others = state.secrets.iter().skip(1).map(|secret| &secret.token_key);
         let token_key = TokenKey::new(sealing).opening(others);
+
         let layout_history = state.layouts.values().cloned().collect();
         let staged = state
             .staged_roles
@@ -363,6 +364,7 @@ impl ControlSnapshot {
             global_aliases: HashMap::new(),
             local_cors_rules: BTreeMap::new(),
         };
+
         snapshot.link_aliases(state);
         snapshot.link_permissions(state);
         snapshot
@@ -377,6 +379,7 @@ impl ControlSnapshot {
                 bucket.global_aliases.push(alias.clone());
             }
         }
+
         for ((key, alias), target) in &state.local_aliases {
             let bucket = target.get().and_then(|id| self.buckets.get_mut(&id));
             if let (Some(bucket), Some(owner)) = (bucket, self.keys.get_mut(key)) {
@@ -391,6 +394,7 @@ impl ControlSnapshot {
                 rules.extend_from_slice(&bucket.cors_rules);
             }
         }
+
         for (name, rules) in &mut self.local_cors_rules {
             rules.sort_unstable();
             rules.dedup();
@@ -431,30 +435,22 @@ fn live_buckets(state: &ControlState) -> HashMap<BucketId, Bucket> {
         .keys()
         .filter_map(|id| Some((*id, state.live_bucket(*id).ok()?)));
     live.map(|(id, bucket)| {
-        let created_ms = bucket.created_ms;
-        let cors_rules = bucket.cors_rules.get().clone();
-        let global_aliases = Vec::new();
-        let local_aliases = Vec::new();
-        let keys = Vec::new();
-        let closed = state.closed_at(id);
         let quotas = state
             .quotas
             .get(&id)
             .map(|quotas| *quotas.get())
             .unwrap_or_default();
-        (
+        let bucket = Bucket {
             id,
-            Bucket {
-                id,
-                created_ms,
-                global_aliases,
-                local_aliases,
-                keys,
-                cors_rules,
-                quotas,
-                closed,
-            },
-        )
+            created_ms: bucket.created_ms,
+            global_aliases: Vec::new(),
+            local_aliases: Vec::new(),
+            keys: Vec::new(),
+            cors_rules: bucket.cors_rules.get().clone(),
+            quotas,
+            closed: state.closed_at(id),
+        };
+        (id, bucket)
     })
     .collect()
 }

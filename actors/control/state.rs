@@ -5,11 +5,10 @@ use super::entities::{
 use super::layout::LayoutVersion;
 use super::merge::{Latest, Lifetime, Merge, Stamp};
 use super::names::{AdminTokenId, Alias, KeyId};
+use super::signature::LayoutSignature;
 use crate::layout::{
     Incarnation, Layout, NodeProgress, ParameterChanges, Skipped, StagedRole, Tracker,
 };
-use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::{BucketId, ClusterId, NodeId};
@@ -135,6 +134,7 @@ impl ControlState {
             .range(oldest_trusted..)
             .flat_map(|(_, version)| version.roles.keys());
         let mut signers: BTreeSet<NodeId> = trusted.copied().collect();
+
         let mut proven = ControlState::default();
         let mut newest = self.layouts.values().next_back();
         let known = newest.map_or(0, |newest| newest.number);
@@ -144,6 +144,7 @@ impl ControlState {
             .filter(|version| version.number > known)
         {
             match (newest, offered.layout_signatures.get(&version.number)) {
+                // The first version needs no signature: its hash is the cluster id.
                 (None, _) if cluster == Some(ClusterId(version.id().0)) => {}
                 (Some(parent), Some(signature)) if signature.links(parent, version, &signers) => {
                     proven
@@ -274,68 +275,21 @@ impl ControlState {
         let incarnations = self.incarnations.values().map(Latest::stamp);
         let closing = self.closing.values().map(Latest::stamp);
         let quotas = self.quotas.values().map(Latest::stamp);
-        let stamps = secret
+
+        secret
             .chain(buckets)
             .chain(global)
             .chain(local)
             .chain(keys)
-            .chain(permissions);
-        let stamps = stamps
+            .chain(permissions)
             .chain(tokens)
             .chain(roles)
             .chain(parameters)
             .chain(incarnations)
-            .chain(closing);
-        let stamps = stamps.chain(self.key_limits.values().map(Latest::stamp));
-        stamps
+            .chain(closing)
+            .chain(self.key_limits.values().map(Latest::stamp))
             .chain(quotas)
             .chain(self.withdrawn.iter().map(Latest::stamp))
             .chain(self.backup_nodes.iter().map(Latest::stamp))
     }
-}
-
-// Signature chains, with which a lagging node verifies newer layout versions from any peer.
-//
-// The first version's hash is the cluster id. Each later one names the hash of its parent and is
-// signed by a node that has a role in that parent, or gets its role back by a withdrawal. So a node
-// that was restored from an old snapshot can trust peers that joined since.
-
-/// The Ed25519 signature of the node at which a layout version was applied. Persisted as postcard,
-/// fields in this order.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct LayoutSignature {
-    signer: NodeId,
-    halves: [[u8; 32]; 2],
-}
-
-impl LayoutSignature {
-    pub(super) fn new(key: &SigningKey, version: &LayoutVersion) -> LayoutSignature {
-        let signature = key.sign(&signed_bytes(version));
-        let signer = NodeId(key.verifying_key().to_bytes());
-        LayoutSignature {
-            signer,
-            halves: [*signature.r_bytes(), *signature.s_bytes()],
-        }
-    }
-
-    /// Whether one of `signers` has signed `version` as the successor of `parent`.
-    pub(super) fn links(
-        &self,
-        parent: &LayoutVersion,
-        version: &LayoutVersion,
-        signers: &BTreeSet<NodeId>,
-    ) -> bool {
-        let signature = Signature::from_components(self.halves[0], self.halves[1]);
-        let verify = |key: VerifyingKey| key.verify_strict(&signed_bytes(version), &signature);
-        signers.contains(&self.signer)
-            && version.parent == parent.id()
-            && VerifyingKey::from_bytes(&self.signer.0)
-                .and_then(verify)
-                .is_ok()
-    }
-}
-
-/// The prefix separates these signatures from those that the same key makes for TLS.
-fn signed_bytes(version: &LayoutVersion) -> Vec<u8> {
-    [&b"troupe layout version"[..], &version.id().0].concat()
 }

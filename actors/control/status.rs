@@ -231,6 +231,7 @@ impl StatusTracker {
         if self.is_joining || peers.lacks_role(durable) {
             return Readiness::Joining;
         }
+
         let voters = durable.state().voters();
         let needed = match voters.contains(&durable.node()) {
             false => voters.len() / 2 + 1,
@@ -238,17 +239,18 @@ impl StatusTracker {
             // Enough other voters to intersect every majority without this node.
             true => voters.len().div_ceil(2).min(voters.len() - 1),
         };
-        match needed {
+
+        if voters.is_empty() && durable.cluster().is_some() {
             // The node belongs to a cluster and does not hold its state yet.
-            _ if voters.is_empty() && durable.cluster().is_some() => Readiness::Joining,
-            _ if voters.is_empty() => Readiness::Alone,
-            0 => Readiness::Alone,
-            needed => {
-                let is_other_voter = |peer| peer != durable.node() && voters.contains(&peer);
-                self.agreed_with(needed, is_other_voter)
-                    .map_or(Readiness::Joining, Readiness::AgreedAt)
-            }
+            return Readiness::Joining;
         }
+        if voters.is_empty() || needed == 0 {
+            return Readiness::Alone;
+        }
+
+        let is_other_voter = |peer| peer != durable.node() && voters.contains(&peer);
+        self.agreed_with(needed, is_other_voter)
+            .map_or(Readiness::Joining, Readiness::AgreedAt)
     }
 
     /// The latest uptime since which `needed` (at least one) of the peers that count have agreed.

@@ -55,12 +55,14 @@ impl Upgrade {
             return Some(Action::Queue(Job::RaiseStore));
         }
         let first_voter = *durable.state().voters().first()?;
+        // The first voter collects the reports, and activates the version once it has them all.
         if first_voter != durable.node() {
             return Some(Action::Send(
                 first_voter,
                 ControlMessage::StoreRaised { version },
             ));
         }
+
         let peers = self
             .peer_stores
             .iter()

@@ -132,6 +132,7 @@ impl Engine {
         let node = own.node;
         let mut rng = StdRng::from_seed(settings.seed);
         let control = start_control(node, &stores, &peers, on_cluster, &settings, &mut rng).await?;
+
         let EngineStores {
             store,
             lane,
@@ -153,6 +154,7 @@ impl Engine {
             quotas: quotas.lookup(),
         };
         let shards = Shards::start(parts, &mut rng)?;
+
         let about = settings.about.clone();
         let seed = rng.next_u64();
         let (membership, membership_service) = Membership::start(
@@ -163,12 +165,14 @@ impl Engine {
             clock,
             incarnation.handle(),
         );
+
         let verdict = incarnation.handle();
         let data_loss = DataLossStatus::new(node, control.clone(), shards.clone(), verdict.clone());
         let forwarding = data_loss
             .start(incarnation, Arc::clone(&peers), positions)
             .await;
         let data_loss_task = actix_rt::spawn(forwarding).abort_handle();
+
         let (replicas, replica_service) = Replicas::new(
             node,
             shards.clone(),
@@ -176,6 +180,7 @@ impl Engine {
             current_layout(&control),
         );
 
+        // Background work.
         let layout = current_layout(&control);
         let thread = &settings.background_thread;
         let expirer = expiries::start(node, shards.clone(), Arc::clone(&layout), thread);
@@ -203,6 +208,7 @@ impl Engine {
         actix_rt::spawn(replicas.clone().keep_revocations_fresh());
         actix_rt::spawn(quotas.keep_refreshing(replicas.clone()));
 
+        // What the node serves to its peers.
         let roles = control.clone();
         let lane = shards.lane().clone();
         let holders = control.clone();
@@ -218,6 +224,7 @@ impl Engine {
                 Arc::new(MergeServer::new(shards.clone(), holds)),
             )
             .with(Subsystem::AntiEntropy, Arc::new(entropy_service));
+
         let engine = Engine {
             control,
             shards,
@@ -292,6 +299,7 @@ fn start_entropy(
         let control = control.clone();
         actix_rt::spawn(async move { control.synced(version, synced).await });
     });
+
     AntiEntropy::start(
         AntiEntropyParts {
             node,

@@ -75,6 +75,7 @@ impl QuotaTracker {
         if bytes_max.is_none() && items_max.is_none() {
             return None;
         }
+
         let used = self.last_refresh.load().estimate(bucket, self.own(bucket));
         let quota = Quota::new(
             QuotaOwner::Bucket,
@@ -83,6 +84,7 @@ impl QuotaTracker {
             used,
             self.store.free_bytes(),
         );
+
         let bucket = bytes_max.map(|max| max.max(QUOTA_ALLOWANCE_BYTES_MIN));
         Some(Quota {
             outcomes: OutcomeLimits {
@@ -99,7 +101,9 @@ impl QuotaTracker {
             let snapshot = self.control.snapshot();
             let nodes = snapshot.layout.nodes().len();
             let buckets: Vec<BucketId> = with_quota(&snapshot).collect();
+            // A snapshot that is held while peers are awaited would block a layout change.
             drop(snapshot);
+
             if !buckets.is_empty() {
                 let own = buckets
                     .iter()
@@ -117,6 +121,7 @@ impl QuotaTracker {
                     own_copies: copies(self.node, &self.control),
                 }));
             }
+
             Some(INTERVAL.max(INTERVAL_PER_NODE * u32::try_from(nodes).unwrap_or(u32::MAX)))
         })
         .await;

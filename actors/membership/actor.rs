@@ -43,6 +43,7 @@ impl Membership {
         let members = Arc::new(ArcSwap::from_pointee(Members::default()));
         let has_missed_links = Arc::new(AtomicBool::new(false));
         let started = Instant::now();
+
         MembershipActor::create(|context| {
             context.add_stream(poll_fn(move |waker| events.poll_recv(waker)));
             MembershipActor {
@@ -55,6 +56,7 @@ impl Membership {
                 alarm: None,
             }
         });
+
         let service = MembershipService {
             events: sender.clone(),
             incarnation,
@@ -62,14 +64,12 @@ impl Membership {
             time,
             has_missed_links,
         };
-        (
-            Membership {
-                members,
-                events: sender,
-                started,
-            },
-            service,
-        )
+        let membership = Membership {
+            members,
+            events: sender,
+            started,
+        };
+        (membership, service)
     }
 
     /// The other nodes as of now.
@@ -139,6 +139,7 @@ impl PeerService for MembershipService {
                 return;
             }
         };
+
         // A message that finds the inbox full is dropped, like any packet on the network.
         let _ = self.events.try_send(event);
     }
@@ -241,6 +242,7 @@ impl MembershipActor {
             wall,
             distrusted_ms,
         };
+
         for effect in self.core.step(now, event) {
             match effect {
                 Effect::Tell { to, message } => {
@@ -250,9 +252,9 @@ impl MembershipActor {
                 Effect::WakeAt(at) => {
                     let after = at.saturating_sub(now.monotone);
                     let alarm = context.run_later(after, Self::tick);
-                    self.alarm
-                        .replace(alarm)
-                        .map(|replaced| context.cancel_future(replaced));
+                    if let Some(replaced) = self.alarm.replace(alarm) {
+                        context.cancel_future(replaced);
+                    }
                 }
                 Effect::Changed(members) => self.publish(&members),
                 Effect::Dropped { from, why } => {

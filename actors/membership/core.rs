@@ -183,12 +183,14 @@ impl MembershipCore {
         } else {
             Vec::new()
         };
+
         let has_clock_changed = event == Event::Tick && self.has_clock_changed(now);
         if has_clock_changed || matches!(event, Event::LinkUp(_) | Event::LinkDown(_)) {
             // Long enough to probe every member twice.
             let round = PROBE_PERIOD * u32::try_from(2 * self.linked.len()).unwrap_or(u32::MAX);
             self.probes_until = now.monotone + round.max(QUIET_PROBE_PERIOD);
         }
+
         let is_quiet = event == Event::Tick && self.is_quiet(now.monotone);
         let stretch = self.stretch;
         let mut runtime = FocaRuntime {
@@ -198,6 +200,7 @@ impl MembershipCore {
             effects: Vec::new(),
             has_rejoined: false,
         };
+
         let outcome = match event {
             Event::Links { silence, transit } => {
                 self.vouched_until = now.monotone + PONG_OVERDUE.saturating_sub(silence);
@@ -230,6 +233,7 @@ impl MembershipCore {
                     let ahead_ms = ahead_ms.unwrap_or(i64::MAX);
                     let before = self.clocks_ahead_ms.insert(from, ahead_ms);
                     self.is_stale |= before.map(clock_steps) != Some(clock_steps(ahead_ms));
+
                     let outcome = self.foca.handle_data(&packet, &mut runtime);
                     if outcome.is_err() {
                         runtime.effects.push(Effect::Dropped {
@@ -250,28 +254,8 @@ impl MembershipCore {
             }
             Event::Tick => {
                 self.wake_at = None;
-                let mut postponed = None;
-                for timer in runtime.timers.due(now.monotone) {
-                    if matches!(timer, Timer::ProbeRandomMember(_)) {
-                        if is_quiet {
-                            postponed = Some(timer);
-                            continue;
-                        }
-                        self.probed_at = now.monotone;
-                    }
-                    // A timer that fails does not affect the others.
-                    let _ = self.foca.handle_timer(timer, &mut runtime);
-                }
-                if let Some(probe) = postponed {
-                    // It shares the wake-up of the next gossip.
-                    let latest = now.monotone + GOSSIP_PERIOD;
-                    runtime.timers.insert(
-                        runtime
-                            .timers
-                            .next()
-                            .map_or(latest, |next| next.min(latest)),
-                        probe,
-                    );
+                if Self::run_due_timers(&mut self.foca, is_quiet, &mut runtime) {
+                    self.probed_at = now.monotone;
                 }
                 self.foca
                     .apply_many(abandoned.into_iter(), true, &mut runtime)
@@ -281,11 +265,12 @@ impl MembershipCore {
         // Except for unreadable packets, foca recovers from its errors by itself: a late probe
         // starts again.
         drop(outcome);
-        let is_time = now.monotone >= self.announce_at;
-        if is_time {
+
+        let is_announcement_due = now.monotone >= self.announce_at;
+        if is_announcement_due {
             self.announce_at = now.monotone + ANNOUNCE_INTERVAL;
         }
-        if is_time || runtime.has_rejoined || has_clock_changed {
+        if is_announcement_due || runtime.has_rejoined || has_clock_changed {
             Self::announce_to_linked(
                 &mut self.foca,
                 &self.linked,
@@ -293,8 +278,36 @@ impl MembershipCore {
                 &mut runtime,
             );
         }
+
         let effects = runtime.effects;
         self.finish(now, effects)
+    }
+
+    /// Returns whether a member was probed. While the cluster `is_quiet`, the probe is postponed.
+    fn run_due_timers(foca: &mut Protocol, is_quiet: bool, runtime: &mut FocaRuntime<'_>) -> bool {
+        let now = runtime.now.monotone;
+        let mut has_probed = false;
+        let mut postponed = None;
+        for timer in runtime.timers.due(now) {
+            if matches!(timer, Timer::ProbeRandomMember(_)) {
+                if is_quiet {
+                    postponed = Some(timer);
+                    continue;
+                }
+                has_probed = true;
+            }
+            // A timer that fails does not affect the others.
+            let _ = foca.handle_timer(timer, &mut *runtime);
+        }
+
+        if let Some(probe) = postponed {
+            // It shares the wake-up of the next gossip.
+            let latest = now + GOSSIP_PERIOD;
+            let next = runtime.timers.next();
+            let at = next.map_or(latest, |next| next.min(latest));
+            runtime.timers.insert(at, probe);
+        }
+        has_probed
     }
 
     /// Whether the next probe can wait, because the links' pings show what it would.
@@ -397,6 +410,7 @@ impl MembershipCore {
         }
         self.fingerprint = fingerprint;
         self.is_stale = false;
+
         let own = self.foca.identity().node;
         let mut members = BTreeMap::new();
         for known in self
@@ -421,6 +435,7 @@ impl MembershipCore {
                 },
             );
         }
+
         // A linked node may send its description before it is a member.
         let is_kept = |node: &NodeId| members.contains_key(node) || self.linked.contains(node);
         self.clocks_ahead_ms.retain(|node, _| is_kept(node));

@@ -159,6 +159,7 @@ fn set_registers(
     let before = state.permissions.get(&who).cloned().unwrap_or_else(nothing);
     let read = before.read.get();
     let write = before.write.get();
+
     let mut after = before.clone();
     if change.read {
         after
@@ -173,6 +174,7 @@ fn set_registers(
     if change.owner {
         after.owner.set(stamp, allowed);
     }
+
     let mut delta = ControlState::default();
     if after != before {
         delta.permissions.insert(who, after);

@@ -136,6 +136,7 @@ pub(super) fn check_within(
     let manages = |id| {
         live(state, id).map(|token| covers(token.scope.get()) && outlives(*token.expires_ms.get()))
     };
+
     let is_within = match command {
         Command::CreateAdminToken {
             scope, expires_ms, ..
@@ -157,6 +158,7 @@ pub(super) fn check_within(
         }
         _ => true,
     };
+
     if is_within {
         Ok(())
     } else {

@@ -32,12 +32,14 @@ pub(super) fn create(
     if state.buckets.range(tag(0)..=tag(u8::MAX)).next().is_some() {
         return Err(ControlError::BucketIdTaken(id));
     }
+
     let bucket = BucketState {
         created_ms: stamp.time_ms,
         cors_rules: Latest::unset(Vec::new()),
     };
     let mut delta = ControlState::default();
     delta.buckets.insert(id, Lifetime::Live(bucket));
+
     if let Some(alias) = global_alias {
         delta.merge_with(&link_global(state, stamp, id, alias)?);
     }
@@ -65,6 +67,7 @@ pub(super) fn delete(
     if closed.is_some_and(|closed| state.closed_at(id) != Some(closed)) {
         return Err(ControlError::NotClosed(id));
     }
+
     let mut delta = ControlState::default();
     let mut names = BucketNames::default();
     for (alias, target) in &state.global_aliases {
@@ -84,6 +87,7 @@ pub(super) fn delete(
         }
     }
     delta.merge_with(&set_closing(state, stamp, id, Closing::Deleted(names)));
+
     // Each deletion makes a few old ones final, so their settings do not pile up.
     for old in state
         .deleted_buckets()
@@ -106,23 +110,26 @@ pub(super) fn undelete(
         .deleted_buckets()
         .find(|deleted| deleted.id == id && deleted.can_return(stamp.time_ms));
     let DeletedBucket { names, .. } = deleted.ok_or(ControlError::NoSuchBucket(id))?;
+
     let mut delta = set_closing(state, stamp, id, Closing::Open);
     let global = names
         .global
         .into_iter()
         .map(|name| link_global(state, stamp, id, name));
-    for linked in global.chain(
-        names
-            .local
-            .into_iter()
-            .map(|(key, name)| link_local(state, stamp, id, key, name)),
-    ) {
+    let local = names
+        .local
+        .into_iter()
+        .map(|(key, name)| link_local(state, stamp, id, key, name));
+    for linked in global.chain(local) {
         match linked {
+            // A local alias ends with its key.
             Err(ControlError::NoSuchKey(_)) => {}
+            // The bucket gets a new name, so it can do without an old one.
             Err(ControlError::AliasTaken(_)) if alias.is_some() => {}
             linked => delta.merge_with(&linked?),
         }
     }
+
     if let Some(alias) = alias {
         delta.merge_with(&link_global(state, stamp, id, alias)?);
     }
@@ -386,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_returns_for_a_day_and_takes_no_name_from_another() {
+    fn a_bucket_can_be_undeleted_for_a_day_and_takes_no_name_from_another() {
         let old = BucketId([1; 32]);
         let new = BucketId([2; 32]);
         let mut state = ControlState::default();

@@ -1,14 +1,11 @@
-//! Keys and buckets that no operator creates: those of the first start, and those that another
-//! server manages. An import changes only those that are marked as imported.
+//! Keys and buckets that another server manages. An import changes only those that are marked as
+//! imported.
 
 use super::{access_key, bucket};
 use crate::command::{ControlError, ImportChange};
 use crate::entities::Imported;
-use crate::merge::{Latest, Lifetime, Merge, Stamp};
-use crate::names::{Alias, FreeText, KeyId, SecretKey};
-use crate::snapshot::Permissions;
+use crate::merge::{Latest, Merge, Stamp};
 use crate::state::ControlState;
-use troupe_base::ids::BucketId;
 
 pub(super) fn import(
     state: &ControlState,
@@ -19,10 +16,12 @@ pub(super) fn import(
     if revision != state.import_revision {
         return Err(ControlError::ImportOutdated);
     }
+
     let mut delta = ControlState {
         import_revision: revision.saturating_add(1),
         ..ControlState::default()
     };
+    // Each change builds on those before it.
     let mut state = state.clone();
     for change in changes {
         if !touched(&state, &change)
@@ -123,96 +122,4 @@ fn delta_of(
             access_key::change_permissions(state, stamp, (key, id), which, false)
         }
     }
-}
-
-// The initial bucket and key of a cluster. Every node requests them at every start, and they are
-// created once.
-
-pub(super) fn provision(
-    state: &ControlState,
-    stamp: Stamp,
-    bucket: Option<(Alias, BucketId)>,
-    key: Option<(KeyId, SecretKey, FreeText)>,
-) -> Result<ControlState, ControlError> {
-    let mut delta = ControlState::default();
-    let name = bucket.as_ref().map(|(name, _)| name.clone());
-    if let Some((name, id)) = bucket {
-        delta.merge_with(&provision_bucket(state, stamp, name, id)?);
-    }
-    let Some((id, secret, text)) = key else {
-        return Ok(delta);
-    };
-    delta.merge_with(&provision_key(state, stamp, id, secret, text)?);
-    let Some(name) = name else { return Ok(delta) };
-    let mut after = state.clone();
-    after.merge_with(&delta);
-    delta.merge_with(&grant(&after, stamp, id, &name));
-    Ok(delta)
-}
-
-fn provision_bucket(
-    state: &ControlState,
-    stamp: Stamp,
-    name: Alias,
-    id: BucketId,
-) -> Result<ControlState, ControlError> {
-    let Some(mut delta) = mark(state, format!("bucket {name}")) else {
-        return Ok(ControlState::default());
-    };
-    if state.global_target(&name).is_none() {
-        delta.merge_with(&bucket::create(state, stamp, id, Some(name), None)?);
-    }
-    Ok(delta)
-}
-
-fn provision_key(
-    state: &ControlState,
-    stamp: Stamp,
-    id: KeyId,
-    secret: SecretKey,
-    text: FreeText,
-) -> Result<ControlState, ControlError> {
-    match state.keys.get(&id).map(Lifetime::live) {
-        Some(Some(key)) if *key.secret.get() != secret => {
-            return Err(ControlError::OtherSecret(id.into()));
-        }
-        Some(_) | None => {}
-    }
-    let Some(mut delta) = mark(state, format!("key {id}")) else {
-        return Ok(ControlState::default());
-    };
-    if !state.keys.contains_key(&id) {
-        delta.merge_with(&access_key::create(
-            state, stamp, id, secret, text, None, false,
-        )?);
-    }
-    Ok(delta)
-}
-
-/// Grants the key all permissions on the bucket, if both exist.
-fn grant(state: &ControlState, stamp: Stamp, key: KeyId, name: &Alias) -> ControlState {
-    let bucket = state
-        .global_target(name)
-        .filter(|_| state.live_key(key).is_ok());
-    let (Some(bucket), Some(mut delta)) = (bucket, mark(state, format!("grant {key} {name}")))
-    else {
-        return ControlState::default();
-    };
-    delta.merge_with(&access_key::set_permissions(
-        state,
-        stamp,
-        (key, bucket),
-        Permissions::ALL,
-        true,
-    ));
-    delta
-}
-
-/// A delta that records `what` as provisioned. `None` if it already was.
-fn mark(state: &ControlState, what: String) -> Option<ControlState> {
-    let is_new = !state.provisioned.contains(&what);
-    is_new.then(|| ControlState {
-        provisioned: [what].into(),
-        ..ControlState::default()
-    })
 }

@@ -22,6 +22,7 @@ pub(super) fn stage(
         let change = simplify(&current.roles, node, change)?;
         stage_role(state, &mut delta, stamp, node, change);
     }
+
     if let Some(parameters) = parameters {
         if parameters
             .replication_factor
@@ -36,6 +37,7 @@ pub(super) fn stage(
         {
             return Err(ControlError::LeaderZones);
         }
+
         let staged = state.staged_parameters().then(parameters);
         // The first version's defaults depend on the node that applies it, so nothing can be
         // dropped as unchanged.
@@ -95,10 +97,13 @@ pub(super) fn apply(
             current: current.number,
         });
     }
+
+    // Reverting clears what is staged, so its delta also shows whether anything is.
     let mut delta = revert(state, stamp);
     if delta.staged_roles.is_empty() && delta.staged_parameters.is_none() {
         return Err(ControlError::NothingStaged);
     }
+
     let mut next = state.next_layout(first)?;
     if current.number == 0 {
         // The first version's id is the cluster id. The stamp is unique, so the id is too.
@@ -121,17 +126,14 @@ pub(super) fn withdraw(
         .withdrawal(version)
         .filter(|(read, _)| *read == back_to);
     let (_, next) = next.ok_or(ControlError::NotUnderWay(version))?;
+
     let mut delta = ControlState::default();
     let leaving = dead.iter().filter(|node| !next.roles.contains_key(node));
-    delta.skipped.extend(leaving.map(|node| {
-        (
-            *node,
-            Skipped {
-                acked: next.number,
-                synced: 0,
-            },
-        )
-    }));
+    let skipped = Skipped {
+        acked: next.number,
+        synced: 0,
+    };
+    delta.skipped.extend(leaving.map(|node| (*node, skipped)));
     delta.layouts.insert(next.number, Arc::new(next));
     Ok(delta)
 }
@@ -185,6 +187,7 @@ pub(super) fn skip_dead_nodes(
             current: current.number,
         });
     }
+
     let mut delta = ControlState::default();
     let skipped = Skipped {
         acked: version,
@@ -193,6 +196,8 @@ pub(super) fn skip_dead_nodes(
     delta
         .skipped
         .extend(nodes.iter().map(|node| (*node, skipped)));
+
+    // The data that is given up may include revocations, so all temporary credentials end.
     if may_miss_data {
         delta.revoked_up_to_ms = state.revoking(None, stamp.time_ms).revoked_up_to_ms;
     }

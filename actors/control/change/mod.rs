@@ -7,6 +7,7 @@ mod backup;
 mod bucket;
 pub(super) mod import;
 pub(super) mod layout;
+mod provision;
 
 use super::command::{Command, ControlError};
 use super::merge::Stamp;
@@ -46,7 +47,7 @@ pub(super) fn delta_of(
         Command::UndeleteBucket { id, alias } => bucket::undelete(state, stamp, id, alias),
         Command::CloseBucket { id } => bucket::close(state, stamp, id),
         Command::ReopenBucket { id, closed } => bucket::reopen(state, stamp, id, closed),
-        Command::Provision { bucket, key } => import::provision(state, stamp, bucket, key),
+        Command::Provision { bucket, key } => provision::provision(state, stamp, bucket, key),
         Command::Import { revision, changes } => import::import(state, stamp, revision, changes),
         Command::SetCorsRules { id, rules } => bucket::set_cors_rules(state, stamp, id, rules),
         Command::SetQuotas { id, quotas } => bucket::set_quotas(state, stamp, id, quotas),

@@ -183,8 +183,11 @@ impl Proposer {
             } if self.is_current(number, ballot) => {
                 let was_promised = self.is_promised();
                 self.promises.insert(from, accepted);
-                self.propose_if_ready()
-                    || (self.proposed.is_none() && !was_promised && self.is_promised())
+                if self.propose_if_ready() {
+                    return true;
+                }
+                let is_newly_promised = !was_promised && self.is_promised();
+                is_newly_promised && self.proposed.is_none()
             }
             DecreeMessage::Accepted { number, ballot } if self.is_current(number, ballot) => {
                 self.accepted_by.insert(from);
@@ -237,9 +240,13 @@ impl Proposer {
         if self.proposed.is_some() || !self.is_promised() {
             return false;
         }
+
+        // A decree that may already be chosen takes precedence over this node's own.
         let Some(decree) = self.may_be_chosen().or(self.mine.as_deref()).cloned() else {
             return false;
         };
+
+        // A first decree names its own voters. If some were not asked, a new ballot asks them all.
         let unasked: Vec<_> = self
             .voters(&decree)
             .difference(&self.asked)
@@ -257,6 +264,7 @@ impl Proposer {
             self.voters(&decree).is_subset(&self.asked),
             "those who vote were asked for promises"
         );
+
         self.proposed = Some(Box::new(decree));
         self.has_proposed = true;
         true

@@ -158,6 +158,8 @@ impl Layout {
                 .cloned()
                 .unwrap_or_else(|| ExpandedVersion::new(version))
         };
+
+        // There is always a live version, if only the empty one.
         let (mut retired, mut versions): (Vec<_>, Vec<_>) = versions
             .into_iter()
             .partition(|version| version.number < retired_below);
@@ -168,8 +170,11 @@ impl Layout {
                     .unwrap_or_else(|| Arc::new(LayoutVersion::empty())),
             );
         }
+
         let versions: Vec<ExpandedVersion> = versions.into_iter().map(expand).collect();
         let live = LiveVersions::of(&versions, &progress, retired_below);
+
+        // Most progress changes no route, and then the replica sets are reused.
         let unchanged = before.filter(|before| before.live.has_same_routes(&live));
         let sets = unchanged.map_or_else(
             || Arc::new(ReplicaSets::of(&live)),
@@ -494,17 +499,19 @@ impl ReplicaSets {
                 .nodes
                 .iter()
                 .partition(|node| version.version.is_in_leader_zone(**node));
-            *known
-                .entry(ShardSets {
-                    writes: sets_of(live, shard),
-                    read,
-                    leaders,
-                })
-                .or_insert_with_key(|sets| {
-                    distinct.push(sets.clone());
-                    (distinct.len() - 1) as u16
-                })
+            let sets = ShardSets {
+                writes: sets_of(live, shard),
+                read,
+                leaders,
+            };
+
+            // Shards with equal sets share one entry.
+            *known.entry(sets).or_insert_with_key(|sets| {
+                distinct.push(sets.clone());
+                (distinct.len() - 1) as u16
+            })
         };
+
         ReplicaSets {
             places: ShardIndex::all().map(place).collect(),
             distinct,
@@ -624,7 +631,9 @@ impl LiveVersions {
             .clone()
             .find(|number| is_acked(*number))
             .unwrap_or(oldest);
+
         let complete = complete_shards(&versions, progress);
+        // Reads go by the newest version in which every shard is complete.
         let read_by = complete
             .iter()
             .rposition(|shards| shards.len() == SHARD_COUNT)
@@ -693,6 +702,7 @@ fn complete_shards(versions: &[ExpandedVersion], progress: &ProgressByNode) -> V
             let is_unchanged = complete[index].contains(*shard)
                 && replicas == before.replicas(*shard)
                 && !compares_all(&before.version, &live.version);
+
             let is_synced = |node: &NodeId| {
                 progress
                     .get(node)
@@ -708,6 +718,7 @@ fn complete_shards(versions: &[ExpandedVersion], progress: &ProgressByNode) -> V
                     .get(node)
                     .is_some_and(|node| node.tracker.has_synced(*shard, live.version.number))
             };
+
             let loses_nothing_else = || {
                 replicas.iter().any(holds_all)
                     || versions[..=index]

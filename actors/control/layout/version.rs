@@ -79,6 +79,7 @@ impl LayoutVersion {
             }
         }
         let assignment = Assignment::compute(&roles, &parameters, &self.assignment)?;
+
         // A zone that leads already may lose its last node: that must not block the removal of a
         // dead site.
         let has_storage = |zone: &String| {
@@ -92,6 +93,7 @@ impl LayoutVersion {
         if let Some(zone) = named.find(|zone| !has_storage(zone)) {
             return Err(AssignmentError::NoSuchLeaderZone(zone.clone()));
         }
+
         let number = self.number + 1;
         Ok(LayoutVersion {
             number,

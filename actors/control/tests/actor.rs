@@ -123,7 +123,7 @@ async fn changes_asked_for_at_once_are_all_made() {
 /// Regression: a change was committed outside the lane, so the node kept serving from a failed
 /// environment.
 #[actix::test]
-async fn a_store_that_breaks_under_a_change_is_reported_as_under_an_item() {
+async fn a_store_that_breaks_during_a_control_change_is_reported() {
     let disk = disk();
     let (control, mut reported) = start(&disk).await;
     let control = founded(control.unwrap()).await;

@@ -204,7 +204,7 @@ fn a_deleted_key_is_gone_for_ever_with_its_names_and_secret() {
 }
 
 #[test]
-fn a_key_is_renamed_expires_and_is_made_immortal_again() {
+fn a_key_is_renamed_and_its_expiry_is_set_and_removed() {
     let mut plane = plane_with_bucket_and_key();
     let update = |name: Option<&str>, expires_ms| Command::UpdateKey {
         id: KEY,

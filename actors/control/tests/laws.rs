@@ -14,8 +14,7 @@ use std::sync::Arc;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::ShardIndex;
 
-// Few values each, so that two states often contain the same entity.
-
+/// Like the strategies below, it has few values, so that two states often contain the same entity.
 fn stamp() -> impl Strategy<Value = Stamp> {
     (0..4_u64, 0..3_u8).prop_map(|(time_ms, node)| Stamp {
         time_ms,

@@ -216,7 +216,7 @@ fn the_queue_is_bounded() {
 
 /// Revocations must not need free space: a full store is no reason to leave a key its permission.
 #[test]
-fn what_is_taken_away_does_not_grow_and_what_is_given_does() {
+fn additions_count_as_growth_of_the_store_and_removals_do_not() {
     let mut core = started();
     let mut grows = |command: Command| {
         let effects = core.step(

@@ -132,6 +132,7 @@ impl OpenedIncarnation {
             status_changed,
             ..
         } = handle;
+
         IncarnationActor::create(|context| {
             context.add_stream(poll_fn(move |waker| events.poll_recv(waker)));
             context.run_interval(TICK, IncarnationActor::tick);
@@ -209,19 +210,13 @@ impl IncarnationActor {
                 }
                 Effect::Save(state) => self.save(state, context),
                 Effect::VoidAcks(peer) => {
-                    _ = self.report_when(
-                        self.parts.shards.void_acks(peer),
-                        Event::AcksVoided(peer),
-                        context,
-                    );
+                    let voiding = self.parts.shards.void_acks(peer);
+                    self.report_when(voiding, Event::AcksVoided(peer), context);
                 }
                 Effect::Recover => {
                     self.cancel_recovery(context);
-                    self.recovery = Some(self.report_when(
-                        self.parts.shards.recover(),
-                        Event::Recovered,
-                        context,
-                    ));
+                    let recovery = self.parts.shards.recover();
+                    self.recovery = Some(self.report_when(recovery, Event::Recovered, context));
                 }
                 Effect::AcceptLoss => {
                     self.cancel_recovery(context);
@@ -230,6 +225,7 @@ impl IncarnationActor {
                 Effect::Publish(data_state) => log_change(self.status.load().data, data_state),
             }
         }
+
         let now = status(&self.core);
         if **self.status.load() != now {
             self.status.store(Arc::new(now));

@@ -125,6 +125,7 @@ impl IncarnationCore {
             |kept| resumed(kept, store),
         );
         state.started(boot);
+
         let is_recovery_pending = matches!(state.saved, SavedState::Lost(_));
         IncarnationCore {
             boot,
@@ -186,7 +187,10 @@ impl IncarnationCore {
                 self.decide(&mut effects);
             }
             Event::LinkUp(peer) => {
-                self.reconnected.extend(self.linked.replace(peer));
+                let was_linked = !self.linked.insert(peer);
+                if was_linked {
+                    self.reconnected.insert(peer);
+                }
                 self.reported = None;
                 effects.push(Effect::Send {
                     to: peer,
@@ -221,6 +225,7 @@ impl IncarnationCore {
             }
             Event::LossAccepted => self.accept_loss(&mut effects),
         }
+
         let is_lost = matches!(self.state.saved, SavedState::Lost(_));
         debug_assert!(
             is_lost || !self.is_recovery_pending,
@@ -416,6 +421,7 @@ impl IncarnationCore {
         self.state.saved = SavedState::Lost(loss);
         self.is_recovery_pending = true;
         self.is_state_durable = false;
+
         effects.push(Effect::Publish(DataState::Lost(loss)));
         self.save(effects);
     }
@@ -457,7 +463,8 @@ impl IncarnationCore {
         self.is_state_durable = true;
         // An empty disk has no layout. Until the node receives one it has no shards, and recovery
         // would end at once.
-        if !self.replicas.is_empty() && std::mem::take(&mut self.is_recovery_pending) {
+        if !self.replicas.is_empty() && self.is_recovery_pending {
+            self.is_recovery_pending = false;
             // A recovery can end before the next tick, and the peers must know the new incarnation
             // before it votes.
             self.send_heartbeats(effects);
@@ -471,6 +478,7 @@ impl IncarnationCore {
             self.grace_ticks = self.grace_ticks.saturating_sub(1);
             self.decide(effects);
         }
+
         if self.is_recovery_pending && !self.is_saving {
             self.saved(effects);
         }
@@ -480,6 +488,7 @@ impl IncarnationCore {
         {
             self.save(effects);
         }
+
         // Repeat the query until each peer's reply counts: recovery needs all of them.
         let is_open = |peer: &&NodeId| self.answered.get(peer) != Some(&true);
         for peer in self.linked.iter().filter(is_open) {
@@ -488,6 +497,7 @@ impl IncarnationCore {
                 message: self.query(),
             });
         }
+
         if self.is_state_durable && !matches!(self.state.saved, SavedState::Verifying { .. }) {
             self.send_heartbeats(effects);
         }

@@ -27,7 +27,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_stop_a_node(
+    fn arbitrary_bytes_do_not_make_a_node_panic(
         bytes in prop::collection::vec(any::<u8>(), 0..300),
         from_peer in any::<bool>(),
     ) {

@@ -216,6 +216,7 @@ impl<A> LinkProtocol<A> {
         if frame.version != self.version && !has_risen {
             return Err(LinkError::Version(frame.version));
         }
+
         let Head::Piece { is_last } = frame.head else {
             return self.message(now, frame.head, frame.body, answer_bytes);
         };
@@ -226,6 +227,7 @@ impl<A> LinkProtocol<A> {
         if !is_last {
             return Ok(None);
         }
+
         let message = std::mem::take(&mut self.assembly);
         let (head, body) = frame::read_message(&message)?;
         self.message(now, head, body, answer_bytes)
@@ -246,14 +248,10 @@ impl<A> LinkProtocol<A> {
                 deadline_ms,
                 subsystem,
                 origin,
-            } => Ok(Some(self.request(
-                id,
-                deadline_ms,
-                subsystem,
-                origin,
-                body(),
-                answer_bytes,
-            ))),
+            } => {
+                let effect = self.request(id, deadline_ms, subsystem, origin, body(), answer_bytes);
+                Ok(Some(effect))
+            }
             Head::Answer { id } => Ok(self.ended(now, id, Ok(body()))),
             Head::Refused { id, refusal } => Ok(self.ended(now, id, Err(refusal.into()))),
             Head::Expired { id } => Ok(self.ended(now, id, Err(UnknownOutcome::Deadline.into()))),
@@ -312,8 +310,10 @@ impl<A> LinkProtocol<A> {
                 answer: Err(refusal),
             })
         };
+
         // A refusal also counts, until it is encoded like any answer.
         self.served += 1;
+        // Short and long requests have a budget each, and the first request always fits.
         let held_bytes = &mut self.served_bytes[usize::from(body.len() > PIECE_BYTES_MAX)];
         let is_too_much = *held_bytes > 0 && *held_bytes + body.len() > LINK_SERVED_BYTES_MAX;
         if self.served > LINK_SERVED_MAX || is_too_much || answer_bytes > LINK_ANSWER_BYTES_MAX {
@@ -322,6 +322,7 @@ impl<A> LinkProtocol<A> {
         let Some(subsystem) = Subsystem::from_number(subsystem) else {
             return refuse(Refusal::NotServed);
         };
+
         *held_bytes += body.len();
         Effect::Serve {
             id,
@@ -552,7 +553,7 @@ impl RoundTrip {
     pub(crate) fn answer_p95_us(&self) -> Option<u64> {
         let mut sorted = self.answers_us.clone();
         sorted.sort_unstable();
-        // At 20 answers the slowest one but one, and the slowest one of fewer.
+        // Of up to 20 answers, this is the slowest.
         let at = (sorted.len() * 19 / 20).min(sorted.len().checked_sub(1)?);
         sorted.get(at).map(|time_us| u64::from(*time_us))
     }

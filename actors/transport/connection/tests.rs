@@ -252,7 +252,7 @@ fn pieces_make_up_a_message_between_others() {
 }
 
 #[test]
-fn pieces_without_end_end_the_link() {
+fn a_message_whose_pieces_exceed_the_limit_ends_the_link() {
     let mut linked = Linked::new();
     let piece = vec![0; PIECE_BYTES_MAX];
     for _ in 0..MESSAGE_BYTES_MAX / PIECE_BYTES_MAX {

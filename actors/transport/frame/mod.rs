@@ -94,7 +94,7 @@ impl Head {
             Head::Request { .. } | Head::Answer { .. } | Head::Tell { .. } | Head::Piece { .. } => {
                 true
             }
-            // A hello may grow.
+            // A later version may append fields to a hello.
             Head::Hello(_) => true,
             Head::Goodbye(_)
             | Head::Refused { .. }
@@ -153,9 +153,11 @@ pub fn read(bytes: &[u8]) -> Result<Read<'_>, FrameError> {
     let Some(payload) = rest.get(..length) else {
         return Ok(Read::Incomplete);
     };
+
     let (version, message) = payload.split_first().ok_or(FrameError::Malformed)?;
     let flags_bytes = usize::from(FormatVersion(*version).has_test_changes());
     let message = message.get(flags_bytes..).ok_or(FrameError::Malformed)?;
+
     let bytes = 4 + length;
     match message.first() {
         Some(kind) if *kind >= KINDS => Ok(Read::Unknown { kind: *kind, bytes }),

@@ -230,6 +230,7 @@ impl fmt::Display for VersionMismatch {
         let Some(cluster) = cluster else {
             return write!(f, ": install the same program on both");
         };
+
         let (node, program) = if own.contains(cluster) {
             ("the peer", peer)
         } else {

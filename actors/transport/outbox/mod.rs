@@ -217,6 +217,7 @@ impl<A> Outbox<A> {
             answers: 0,
             frames: 0,
         };
+
         for size in [Size::Small, Size::Medium] {
             let turn_end = to.len() + PIECE_BYTES_MAX;
             while to.len() < turn_end {
@@ -230,6 +231,8 @@ impl<A> Outbox<A> {
                 }
             }
         }
+
+        // A long message gets one piece a round, so that it holds up no shorter one.
         if let Some(partial) = self
             .partial
             .take()
@@ -237,6 +240,7 @@ impl<A> Outbox<A> {
         {
             self.write_piece(partial, version, to, &mut encoded);
         }
+
         debug_assert!(
             encoded.frames > 0 || self.is_empty(),
             "the link would go idle with messages queued"
@@ -273,15 +277,13 @@ impl<A> Outbox<A> {
             } => {
                 let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
                 let id = pending.ask(now, asked + deadline, recipient);
-                Some((
-                    Head::Request {
-                        id,
-                        deadline_ms,
-                        subsystem,
-                        origin,
-                    },
-                    body,
-                ))
+                let head = Head::Request {
+                    id,
+                    deadline_ms,
+                    subsystem,
+                    origin,
+                };
+                Some((head, body))
             }
             OutgoingMessage::Answer { id, answer } => {
                 self.answer_bytes -= cost_bytes;
@@ -310,8 +312,10 @@ impl<A> Outbox<A> {
                 self.loads[Size::Long as usize].release(cost_bytes);
                 continue;
             };
+
             // An answer counts as encoded with its last piece.
-            let answers = std::mem::replace(&mut encoded.answers, answers_before) - answers_before;
+            let answers = encoded.answers - answers_before;
+            encoded.answers = answers_before;
             return Some(PartialMessage {
                 head: frame::head_bytes(&head),
                 body,
@@ -338,12 +342,14 @@ impl<A> Outbox<A> {
             partial.done_bytes > 0,
             "the head is in the first piece"
         );
+
         let end = partial.body.len().min(partial.done_bytes + PIECE_BYTES_MAX);
         let is_last = end == partial.body.len();
         let mut piece = std::mem::take(&mut partial.head);
         piece.extend_from_slice(&partial.body[partial.done_bytes..end]);
         frame::write(to, version, &Head::Piece { is_last }, &piece);
         encoded.frames += 1;
+
         partial.done_bytes = end;
         if is_last {
             self.loads[Size::Long as usize].release(partial.cost_bytes);

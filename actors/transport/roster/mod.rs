@@ -274,12 +274,14 @@ impl Roster {
             }
             return false;
         }
+
         let is_removed = node.is_some_and(|node| self.removed.contains(&node));
         let is_usable = node != Some(self.own) && !is_removed && addr.len() <= PEER_ADDR_BYTES_MAX;
         let has_room = self.targets.len() < PEER_ADDRS_MAX || source == AddrSource::Configuration;
         if !is_usable || !has_room {
             return false;
         }
+
         let attempt = Attempt {
             stage: DialStage::Idle,
             failures: 0,
@@ -470,6 +472,7 @@ impl Roster {
             // callers could scan ports.
             return problem.is_from_node.then(|| Err(problem.text.clone()));
         }
+
         let node = target.node()?;
         if node == self.own {
             // While a dial is in progress, a copy of this node may still answer.
@@ -520,6 +523,7 @@ impl Roster {
             .peers
             .iter()
             .any(|(node, peer)| !peer.is_up() && !self.removed.contains(node));
+
         let mut dials = Vec::new();
         for (addr, target) in &mut self.targets {
             // The missing peer may have taken over a name or an address at which another node was
@@ -541,6 +545,7 @@ impl Roster {
                     }
                     None => link == Link::Request,
                 };
+
                 let attempt = &mut target.attempts[link as usize];
                 if is_wanted && attempt.stage == DialStage::Idle && attempt.due <= now {
                     attempt.stage = DialStage::Connecting;
@@ -663,6 +668,7 @@ impl Roster {
         if self.removed.contains(&peer) {
             return Err(Goodbye::Removed);
         }
+
         let present = &mut self.peers.entry(peer).or_default().links[link as usize];
         debug_assert!(
             present.is_none_or(|present| present.serial < up.serial),
@@ -713,6 +719,8 @@ impl Roster {
             return false;
         }
         *present = None;
+
+        // The node with the greater id waits, so that the two rarely dial each other at once.
         let stagger_ms = if peer < self.own { DIAL_STAGGER_MS } else { 0 };
         let due = now + Duration::from_millis(stagger_ms);
         for target in self

@@ -80,7 +80,7 @@ fn a_peer_gets_its_request_link_first_and_its_bulk_link_from_the_same_side() {
 }
 
 #[test]
-fn failures_are_retried_later_and_later_and_named_once() {
+fn failed_dials_back_off_and_are_reported_once() {
     let mut roster = roster(A);
     let start = now();
     roster.learn(start, "b:1", None, Hello);
@@ -393,7 +393,7 @@ fn a_connection_to_a_node_that_is_linked_already_is_dropped() {
 }
 
 #[test]
-fn the_own_address_is_left_alone_once_it_is_known_for_one() {
+fn a_node_stops_dialing_an_address_that_leads_to_itself() {
     let mut roster = roster(A);
     let now = now();
     assert!(!roster.learn(now, "a:1", Some(A), Hello));

@@ -121,6 +121,7 @@ impl Handshake {
         // One of a name's addresses may accept connections without being the peer.
         let first = dial.failures as usize % addrs.len().max(1);
         addrs.rotate_left(first);
+
         in_time(async {
             let tcp = connect(&*self.dialer, addrs).await?;
             tcp.minimise_delay()?;
@@ -133,6 +134,7 @@ impl Handshake {
             if !self.hub.roster().found(dial, peer) && peer != self.hub.own() {
                 return Ok(None);
             }
+
             let mut opened = TlsSession {
                 stream,
                 incoming: Incoming::default(),
@@ -152,12 +154,14 @@ impl Handshake {
                 Err(Goodbye::Oneself) => return Ok(None),
                 Err(goodbye) => return Err(HandshakeError::Rejected(goodbye)),
             };
+
             let version =
                 self.hub
                     .hello_check(session)
                     .admit(peer, ConnectionSide::Listener, &hello);
             let version = version.map_err(HandshakeError::NotAdmitted)?;
             self.check_not_reverted(peer, &hello)?;
+
             if let Some(duplicate) = hello
                 .duplicate
                 .as_deref()
@@ -169,6 +173,7 @@ impl Handshake {
                 }
                 return Err(HandshakeError::Duplicate(duplicate.clone()));
             }
+
             self.settle(peer, &hello, there).await?;
             let run = PeerProcess::of(clock::monotonic_now(), &hello, there);
             let handle =
@@ -195,6 +200,7 @@ impl Handshake {
         tcp.minimise_delay()?;
         let from = tcp.remote_addr()?;
         let (stream, peer, session) = self.tls.handshake(ConnectionSide::Listener, tcp).await?;
+
         let mut opened = TlsSession {
             stream,
             incoming: Incoming::default(),
@@ -202,6 +208,7 @@ impl Handshake {
         let Head::Hello(hello) = opened.receive().await? else {
             return Err(HandshakeError::NoNode);
         };
+
         let own = self
             .hub
             .hello(peer, ConnectionSide::Listener, &session, hello.link);
@@ -214,6 +221,7 @@ impl Handshake {
                 Ok(version) => version,
                 Err(goodbye) => return Err(opened.reject(goodbye).await),
             };
+
         Ok(ProvenConnection {
             from,
             opened,
@@ -240,11 +248,13 @@ impl Handshake {
         let there = SocketAddr::new(from.ip().to_canonical(), hello.port);
         self.check_not_reverted(peer, &hello)?;
         opened.stream.get_mut().0.move_to_this_thread()?;
+
         in_time(async {
             if peer == self.hub.own() || self.hub.rival(peer, hello.run).is_some() {
                 // The hello may have been queued since before its sender died.
                 opened.probe_peer().await?;
             }
+
             match self.settle(peer, &hello, there).await {
                 Err(HandshakeError::Duplicate(duplicate)) => {
                     let rejection = Hello {
@@ -259,6 +269,7 @@ impl Handshake {
                 }
                 outcome => outcome?,
             }
+
             let run = PeerProcess::of(clock::monotonic_now(), &hello, there);
             match self
                 .hub
@@ -315,6 +326,7 @@ impl Handshake {
             let Some((rival, handle)) = hub.rival(peer, hello.run) else {
                 return Ok(());
             };
+            // A rival that does not answer is taken for dead, and the sender for its restart.
             if !handle
                 .is_answered_within(Duration::from_millis(RIVAL_ANSWER_MS_MAX))
                 .await
@@ -324,6 +336,7 @@ impl Handshake {
             }
             rival
         };
+
         let duplicate = newcomer.duplicate_with(peer, &rival);
         hub.record_duplicate(&duplicate);
         if rival.is_older_than(&newcomer) {
@@ -333,6 +346,7 @@ impl Handshake {
             hub.supersede(duplicate);
             return Err(HandshakeError::NotAdmitted(Goodbye::Stopping));
         }
+
         // The displaced process learns the reason when it dials again.
         hub.end_links(peer, Some(hello.run));
         Ok(())

@@ -78,6 +78,7 @@ impl Hub {
                 roster.pin(&peer.addr, Some(node));
             }
         }
+
         let states = roster.states();
         Hub {
             own: options.node,
@@ -378,6 +379,7 @@ impl Hub {
         if self.is_stopping() {
             return Err(Goodbye::Stopping);
         }
+
         let serial = self.last_serial.fetch_add(1, Ordering::Relaxed) + 1;
         let dialer = match side {
             ConnectionSide::Dialer => self.own,
@@ -385,6 +387,7 @@ impl Hub {
         };
         let link = hello.link;
         let handle = Arc::new(LinkHandle::new(serial, hello.run, hello.program));
+
         let mut roster = self.roster();
         let conflict = roster.link_up(
             peer,
@@ -395,6 +398,7 @@ impl Hub {
                 run: hello.run,
             },
         )?;
+
         let new = matches!(conflict, LinkConflict::First | LinkConflict::Replaces).then_some(link);
         roster.set_process(peer, run, new);
         roster.note(peer, |state| {
@@ -405,6 +409,7 @@ impl Hub {
             Some(addr) => roster.advertised(clock::monotonic_now(), peer, addr),
             None => roster.advertised_nothing(clock::monotonic_now(), peer, side),
         }
+
         match conflict {
             LinkConflict::First => {}
             LinkConflict::Replaces => self.signal(peer, link, LinkSignal::End),
@@ -415,6 +420,7 @@ impl Hub {
             }
         }
         self.set_route(roster, peer, link, Some(Arc::clone(&handle)));
+
         if new == Some(Link::Request) {
             if conflict != LinkConflict::First {
                 self.request_link_lost(services, peer);

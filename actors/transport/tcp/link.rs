@@ -113,6 +113,7 @@ impl LinkTask {
             link,
             is_leading,
         );
+
         LinkTask {
             hub,
             services,
@@ -150,6 +151,7 @@ impl LinkTask {
             self.answer(done);
         }
         self.write(cx)?;
+
         // The goodbye is short, and would overtake the pieces of a long answer.
         let is_done =
             || self.serving.is_empty() && self.unsent.is_empty() && self.handle.outbox().is_empty();
@@ -211,6 +213,7 @@ impl LinkTask {
         if self.handle.take(LinkSignal::Doubt) {
             self.connection.doubt(clock::monotonic_now())?;
         }
+
         while self.tick.as_mut().poll(cx).is_ready() {
             let now = clock::monotonic_now();
             let due = self.connection.tick(now)?;
@@ -220,6 +223,7 @@ impl LinkTask {
             let grace = self.connection.grace(now);
             let late = self.handle.outbox().expired(now, grace);
             late.into_iter().for_each(|recipient| recipient(Err(LATE)));
+
             if let Some(sent_us) = due.ping {
                 self.ping(sent_us);
             }
@@ -232,6 +236,7 @@ impl LinkTask {
                 });
                 self.hub.publish_soon();
             }
+
             let allowance = self.connection.allowance();
             if self
                 .closes
@@ -239,6 +244,7 @@ impl LinkTask {
             {
                 return Err(LinkEnd::Replaced);
             }
+
             self.report_bytes();
             let pause = self.connection.until_tick(now);
             self.tick.as_mut().reset(Instant::now() + pause);
@@ -283,6 +289,7 @@ impl LinkTask {
         let answer_bytes = self.handle.outbox().answer_bytes();
         let mut frames = 0;
         let unread_bytes = incoming.bytes().len();
+
         loop {
             self.is_current()?;
             let effect = match frame::read(incoming.bytes()).map_err(LinkError::from)? {
@@ -303,6 +310,7 @@ impl LinkTask {
                 self.run(effect)?;
             }
         }
+
         self.connection
             .set_within_frame(!incoming.bytes().is_empty());
         let taken_bytes = unread_bytes - incoming.bytes().len();
@@ -358,42 +366,19 @@ impl LinkTask {
                 {
                     return Err(LinkEnd::OtherCluster);
                 }
+
                 let pings = self.hub.ping_counts().count_ping(self.peer);
                 self.send(OutgoingMessage::Link(Head::Pong { sent_us, pings }));
                 if let Some(own_us) = self.connection.ping_with_pong(clock::monotonic_now()) {
                     self.ping(own_us);
                 }
+
                 self.hub
                     .roster()
                     .note(self.peer, |state| state.condition = condition);
                 self.hub.publish_soon();
             }
-            Effect::Measured { sent_us, pings } => {
-                self.hub.ping_counts().record(
-                    self.peer,
-                    PingCount {
-                        run: self.handle.run(),
-                        pings,
-                    },
-                );
-                let (number, asked_us) = self.probe;
-                if sent_us >= asked_us {
-                    self.handle.probe_answered(number);
-                }
-                if self.link != Link::Request {
-                    return Ok(());
-                }
-                let times = self.connection.round_trip();
-                let round_trip_us = times.smoothed_us();
-                let answer_p95_us = times.answer_p95_us();
-                self.hub.roster().note(self.peer, |state| {
-                    state.round_trip_us = round_trip_us;
-                    state.answer_p95_us = answer_p95_us;
-                    state.answered_at = Some(clock::monotonic_now());
-                    state.is_suspected = false;
-                });
-                self.hub.publish_soon();
-            }
+            Effect::Measured { sent_us, pings } => self.on_pong(sent_us, pings),
             Effect::NotUnderstood { kind } => {
                 log::warn!(
                     "node {} does not understand frames of kind {kind}",
@@ -402,6 +387,35 @@ impl LinkTask {
             }
         }
         Ok(())
+    }
+
+    /// Handles the answer to the ping of `sent_us`, which has the peer's count of `pings`.
+    fn on_pong(&mut self, sent_us: u64, pings: u64) {
+        let count = PingCount {
+            run: self.handle.run(),
+            pings,
+        };
+        self.hub.ping_counts().record(self.peer, count);
+
+        // An earlier ping's answer does not prove that the peer was running at the probe.
+        let (number, asked_us) = self.probe;
+        if sent_us >= asked_us {
+            self.handle.probe_answered(number);
+        }
+
+        if self.link != Link::Request {
+            return;
+        }
+        let times = self.connection.round_trip();
+        let round_trip_us = times.smoothed_us();
+        let answer_p95_us = times.answer_p95_us();
+        self.hub.roster().note(self.peer, |state| {
+            state.round_trip_us = round_trip_us;
+            state.answer_p95_us = answer_p95_us;
+            state.answered_at = Some(clock::monotonic_now());
+            state.is_suspected = false;
+        });
+        self.hub.publish_soon();
     }
 
     fn report_bytes(&mut self) {
@@ -465,6 +479,7 @@ impl LinkTask {
             .max(Some(FormatVersion(connection.version())));
         let FormatVersion(version) = agree(cluster, SUPPORTED, self.handle.program())
             .map_err(|mismatch| LinkError::Goodbye(Goodbye::OtherVersion(mismatch)))?;
+
         let frames = self.unsent.next();
         let encoded = self.handle.outbox().fill(
             clock::monotonic_now(),
@@ -473,6 +488,7 @@ impl LinkTask {
             frames,
         );
         connection.record_encoded(&encoded);
+
         if encoded.frames > 0 {
             let mut traffic = self.hub.traffic();
             traffic.frames_sent += encoded.frames;

@@ -9,6 +9,7 @@
 //! accept ── TLS, proof (on the thread `handshakes`) ── hello ──▶ link task
 //! ```
 
+mod accept;
 mod buffers;
 mod handle;
 mod handshake;
@@ -146,7 +147,7 @@ impl Tcp {
         spawn_thread(
             "handshakes",
             Arc::clone(&stopped),
-            run::accept_links(handshake.clone(), listener, hand_over),
+            accept::accept_links(handshake.clone(), listener, hand_over),
         )?;
         spawn_thread(
             "transport",
@@ -165,7 +166,7 @@ impl Tcp {
     ) {
         let (handshake, stopped) = self.begin(services, dialer);
         let (hand_over, proven) = mpsc::channel(1);
-        tokio::spawn(run::verify_all(handshake.clone(), accepted, hand_over));
+        tokio::spawn(accept::verify_all(handshake.clone(), accepted, hand_over));
         tokio::spawn(async move {
             run::run(handshake, proven).await;
             drop(stopped);
@@ -193,6 +194,7 @@ impl Tcp {
         if let Some(own) = peer.node.filter(|node| *node == hub.own()) {
             return Ok(own);
         }
+
         let changes = hub.subscribe_changes();
         let (is_new, expected) = {
             let mut roster = hub.roster();
@@ -209,6 +211,7 @@ impl Tcp {
         };
         hub.changed();
         hub.want_dial();
+
         let timeout = Duration::from_millis(CONNECT_MS_MAX);
         let outcome = tokio::time::timeout(timeout, self.outcome_at(&peer.addr, changes)).await;
         let outcome = outcome.unwrap_or_else(|_| {
@@ -216,6 +219,7 @@ impl Tcp {
                 "no node answers there within {timeout:?}: this node's log has the reason"
             ))
         });
+
         let mut roster = hub.roster();
         match &outcome {
             Ok(node) => {
@@ -226,10 +230,12 @@ impl Tcp {
                     roster.pin(&peer.addr, None);
                 }
             }
+            // A failure undoes what this call has learned or pinned.
             Err(_) if is_new => roster.forget_addr(&peer.addr),
             Err(_) if peer.node.is_some() => _ = roster.pin(&peer.addr, expected),
             Err(_) => {}
         }
+
         hub.publish(&roster);
         drop(roster);
         hub.changed();
@@ -404,10 +410,12 @@ fn spawn_thread(
                 Err(error) => return drop(made.send(Err(error))),
             };
             drop(made.send(Ok(())));
+
             runtime.block_on(work);
             // Closes the connections that are left.
             drop(runtime);
         })?;
+
     is_made
         .recv()
         .unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))

@@ -60,6 +60,7 @@ impl Tls {
         // The dialer chooses the group, and an attacker would choose the most expensive one.
         provider.kx_groups = vec![kx_group::X25519];
         let provider = Arc::new(provider);
+
         let key = PrivatePkcs8KeyDer::from([PRIVATE_KEY_PREFIX.as_slice(), key].concat());
         let key = sign::any_eddsa_type(&key).map_err(|_| TcpError::Key)?;
         let presented = CertificateDer::from([PUBLIC_KEY_PREFIX.as_slice(), &node.0].concat());
@@ -75,12 +76,14 @@ impl Tls {
             )));
         client.resumption = Resumption::disabled();
         client.enable_sni = false;
+
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(certified)));
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
+
         Ok(Tls {
             connector: TlsConnector::from(Arc::new(client)),
             acceptor: TlsAcceptor::from(Arc::new(server)),

@@ -478,7 +478,7 @@ async fn a_node_that_stops_answers_what_it_took_and_refuses_what_comes_later() {
 }
 
 #[tokio::test]
-async fn what_is_asked_at_once_goes_out_together() {
+async fn concurrent_requests_share_writes_to_the_socket() {
     let (first, second, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
     second.reaches(first.node.id).await;
     let before = second.tcp.traffic();

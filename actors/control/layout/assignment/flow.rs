@@ -143,8 +143,10 @@ impl Network {
         let mut path: Vec<u32> = Vec::new();
         let mut total = 0;
         let mut at = source.0;
+
         loop {
             if at == sink.0 {
+                // Fill the path, and start again. The reverse of arc `index` is `index ^ 1`.
                 let narrowest = path
                     .iter()
                     .map(|&index| self.arcs[index as usize].capacity)
@@ -159,6 +161,7 @@ impl Network {
                 at = source.0;
                 continue;
             }
+
             let leaving = &self.leaving[at as usize];
             let climbs = |&index: &u32| {
                 let arc = &self.arcs[index as usize];
@@ -174,6 +177,7 @@ impl Network {
                     at = self.arcs[index as usize].to.0;
                 }
                 None => {
+                    // A dead end: step back, and never try the arc that led here again.
                     next_arc[at as usize] = leaving.len();
                     let Some(index) = path.pop() else {
                         return total;

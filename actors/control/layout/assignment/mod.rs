@@ -15,11 +15,13 @@
 //! (2022), which solves the same two problems in the same order.
 
 mod flow;
+mod quotas;
 #[cfg(test)]
 mod tests;
 
 use super::parameters::{LayoutParameters, NodeRole, ZoneRedundancy};
 use flow::{ArcId, Network, Vertex};
+use quotas::{Demand, ShardQuotas, StorageNode};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -119,6 +121,7 @@ impl Assignment {
         if storage_nodes > max {
             return Err(AssignmentError::TooManyNodes { storage_nodes, max });
         }
+
         let names: BTreeSet<&str> = storage.iter().map(|(_, zone, _)| *zone).collect();
         let zones = names.len().min(replication_factor);
         let zones_wanted = match parameters.zone_redundancy {
@@ -131,6 +134,7 @@ impl Assignment {
                 zones,
             });
         }
+
         let demand = Demand {
             shards: SHARD_COUNT as u64,
             replicas: replication_factor as u64,
@@ -153,6 +157,7 @@ impl Assignment {
             replication_factor,
             storage_nodes,
         })?;
+
         let nodes: Vec<NodeId> = storage.iter().map(|(node, _, _)| *node).collect();
         let held_before = |shard, node: usize| before.holds(nodes[node], shard);
         let placements = Placements::new(demand, &offers, &quotas, held_before);
@@ -229,11 +234,14 @@ impl Placements {
         let mut network = Network::default();
         let source = network.vertex();
         let sink = network.vertex();
+
+        // A node's shards beyond its fair quota have a small cost.
         let nodes: Vec<Vertex> = offers.iter().map(|_| network.vertex()).collect();
         for (node, (most, fair)) in nodes.iter().zip(quotas.most.iter().zip(&quotas.fair)) {
             network.arc(*node, sink, narrow(*fair), 0);
             network.arc(*node, sink, narrow(most.saturating_sub(*fair)), 1);
         }
+
         let zone_count = offers.iter().map(|offer| offer.zone + 1).max().unwrap_or(0);
         let spare = narrow(demand.replicas - demand.zones);
         let mut arcs = Vec::with_capacity(SHARD_COUNT * offers.len());
@@ -250,6 +258,7 @@ impl Placements {
                     zone
                 })
                 .collect();
+
             for (index, (offer, node)) in (0..).zip(offers.iter().zip(&nodes)) {
                 let cost = if held_before(shard, usize::from(index)) {
                     0
@@ -259,6 +268,7 @@ impl Placements {
                 arcs.push((index, network.arc(zones[offer.zone], *node, 1, cost)));
             }
         }
+
         Placements {
             network,
             source,
@@ -281,143 +291,4 @@ impl Placements {
 /// Quotas are at most the number of shards.
 fn narrow(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
-}
-
-// How many shards a node may hold at most, so that the cluster can store as much as possible.
-//
-// A cluster is full when one node is. If every shard has `s` bytes, a node of capacity `c` can hold
-// `c / s` shards. The largest `s` for which every shard can be placed determines the cluster's
-// usable capacity. Placement is a flow problem: each shard sends one unit to each of `zones`
-// different zones and the rest to any zone, and each zone passes as much as its nodes can hold. All
-// shards are alike, so their flows add up to one flow, whose minimum cut is one of the three sums
-// in [`Demand::fits`] (max-flow min-cut). The sum is exact because shards can share a fractional
-// flow evenly and capacities are integers.
-
-/// The placement requirements of all shards.
-#[derive(Clone, Copy, Debug)]
-struct Demand {
-    shards: u64,
-    /// The number of different nodes per shard.
-    replicas: u64,
-    /// The least number of different zones per shard.
-    zones: u64,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct StorageNode {
-    zone: usize,
-    capacity_bytes: u64,
-}
-
-/// How many shards each node may hold, in the order of the offers.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct ShardQuotas {
-    /// More than this would make the cluster's usable capacity smaller.
-    most: Vec<u64>,
-    /// More than this would make a node fuller than other nodes that could take some of its shards.
-    fair: Vec<u64>,
-    /// Bytes that a shard may grow to before a node is full, in units of 1 / [`Demand::shards`].
-    shard_size: u128,
-}
-
-/// Rounds that even out the nodes which do not limit the usable capacity. Each round settles at
-/// least one zone, so a cluster needs as many rounds as it has kinds of zones.
-const FAIRNESS_ROUNDS_MAX: usize = 8;
-
-impl Demand {
-    /// The quotas of the largest shard size. `None` if there are too few nodes or zones for any.
-    fn quotas(&self, offers: &[StorageNode]) -> Option<ShardQuotas> {
-        let zone_count = offers.iter().map(|offer| offer.zone + 1).max().unwrap_or(0);
-        let largest = offers
-            .iter()
-            .map(|offer| self.scaled(offer))
-            .max()
-            .unwrap_or(0);
-        let mut sizes = vec![1_u128; zone_count];
-        if !self.fits(offers, &sizes) {
-            return None;
-        }
-        let all: Vec<usize> = (0..zone_count).collect();
-        self.raise(offers, &mut sizes, &all, largest);
-        let most = self.shard_limits(offers, &sizes);
-        let shard_size = sizes[0];
-        let mut rising = all;
-        for _ in 0..FAIRNESS_ROUNDS_MAX {
-            rising.retain(|&zone| {
-                let mut alone = sizes.clone();
-                alone[zone] += 1;
-                self.fits(offers, &alone)
-            });
-            if rising.is_empty() {
-                break;
-            }
-            let before = sizes.clone();
-            self.raise(offers, &mut sizes, &rising, largest);
-            if sizes == before {
-                break;
-            }
-        }
-        Some(ShardQuotas {
-            most,
-            fair: self.shard_limits(offers, &sizes),
-            shard_size,
-        })
-    }
-
-    /// Raises the shard size of some zones' nodes, together, as far as the demand still fits.
-    fn raise(&self, offers: &[StorageNode], sizes: &mut [u128], zones: &[usize], largest: u128) {
-        let with = |sizes: &[u128], size: u128| {
-            let mut raised = sizes.to_vec();
-            zones.iter().for_each(|&zone| raised[zone] = size);
-            raised
-        };
-        let mut low = zones.first().map_or(1, |&zone| sizes[zone]);
-        let mut high = largest + 1;
-        while high - low > 1 {
-            let middle = low + (high - low) / 2;
-            if self.fits(offers, &with(sizes, middle)) {
-                low = middle;
-            } else {
-                high = middle;
-            }
-        }
-        zones.iter().for_each(|&zone| sizes[zone] = low);
-    }
-
-    /// Capacity in units of 1 / shards of a byte, so that even the smallest node holds all shards
-    /// of some size.
-    fn scaled(&self, offer: &StorageNode) -> u128 {
-        u128::from(offer.capacity_bytes) * u128::from(self.shards)
-    }
-
-    fn shard_limits(&self, offers: &[StorageNode], sizes: &[u128]) -> Vec<u64> {
-        let limit = |offer: &StorageNode| self.scaled(offer) / sizes[offer.zone];
-        offers
-            .iter()
-            .map(|offer| {
-                u64::try_from(limit(offer))
-                    .unwrap_or(u64::MAX)
-                    .min(self.shards)
-            })
-            .collect()
-    }
-
-    /// Whether every shard can be placed if the shards on the nodes of zone `z` have size
-    /// `sizes[z]`.
-    fn fits(&self, offers: &[StorageNode], sizes: &[u128]) -> bool {
-        let mut zones = vec![0_u64; sizes.len()];
-        for (offer, limit) in offers.iter().zip(self.shard_limits(offers, sizes)) {
-            zones[offer.zone] += limit;
-        }
-        let passes = |per_shard: u64| -> u64 {
-            zones
-                .iter()
-                .map(|&limit| limit.min(self.shards * per_shard))
-                .sum()
-        };
-        let spare = self.replicas - self.zones;
-        passes(1 + spare) >= self.shards * self.replicas
-            && passes(spare) >= self.shards * spare
-            && passes(1) >= self.shards * self.zones
-    }
 }

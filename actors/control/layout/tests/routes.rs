@@ -334,7 +334,7 @@ fn giving_up_the_data_of_dead_nodes_never_drops_what_running_nodes_hold() {
 }
 
 #[test]
-fn a_node_acks_only_what_none_of_its_requests_is_behind() {
+fn a_node_acks_a_version_only_once_no_request_uses_an_older_one() {
     let layout = Layout::of(versions(&[&[1, 2, 3], &[1, 2, 4]]), BTreeMap::new(), 0);
     let reported = |held| layout.own_tracker(node(1), held);
     assert_eq!(
@@ -365,7 +365,7 @@ fn a_layout_is_in_use_as_long_as_a_request_holds_it() {
 }
 
 #[test]
-fn a_layout_that_follows_another_one_is_as_if_made_anew() {
+fn an_updated_layout_equals_one_that_is_built_from_scratch() {
     let versions = versions(&[&[1, 2, 3], &[2, 3, 4], &[3, 4, 5]]);
     let all = [1, 2, 3, 4, 5];
     let steps = [

@@ -51,7 +51,7 @@ fn only_the_weak_modes_serve_without_peers_and_only_after_waiting_for_them() {
 }
 
 #[test]
-fn a_layout_change_suspends_that_for_new_and_leaving_nodes_and_between_modes() {
+fn serving_without_peers_is_suspended_for_new_and_leaving_nodes_and_between_modes() {
     let serves = |versions: &[(&[u8], Consistency)]| {
         serves_cut_off(Voter::load(&with_modes(versions), 2).tick(START_WITHOUT_PEERS_MS))
     };
