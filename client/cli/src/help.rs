@@ -337,6 +337,7 @@ pub(crate) fn with_groups(command: Command) -> Command {
         .map(|name| name.len())
         .max()
         .unwrap_or(0);
+
     let mut text = String::new();
     for (title, names) in GROUPS {
         let _ = writeln!(text, "{heading}{title}:{heading:#}");
@@ -355,6 +356,7 @@ pub(crate) fn with_groups(command: Command) -> Command {
         }
         text.push('\n');
     }
+
     // The parser's own list would have all commands under one heading.
     let flag = |name: &'static str, short, help| {
         Arg::new(name)
@@ -375,6 +377,7 @@ pub(crate) fn with_groups(command: Command) -> Command {
         .arg(flag("version", 'V', "Print the version"))
         .help_template("{all-args}")
         .render_help();
+
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{text}{}{{after-help}}",
         options.ansi().to_string().trim_end()

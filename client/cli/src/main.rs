@@ -13,6 +13,7 @@ mod filter;
 mod help;
 mod interactive;
 mod manual;
+mod mistyped_options;
 mod output;
 mod scripting;
 mod session;
@@ -33,6 +34,7 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return refuse(&error, &arguments),
     };
+
     let mut session = Session::new(cli.globals);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -41,6 +43,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime.block_on(run(cli.command, &mut session)),
         Err(error) => Err(Failure::io("start")(error)),
     };
+
     // Flush the output even after a failure.
     let flushed = session.out.flush();
     match done.and(flushed) {

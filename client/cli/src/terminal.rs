@@ -1,7 +1,7 @@
 //! Messages, progress bars and prompts. All go to the standard error, so that results stay clean.
 
 use crate::failure::{Failure, Sentence};
-use crate::output::{stderr_width, text, wrap};
+use crate::output::{stderr_width, style, text, wrap};
 use futures_util::TryStreamExt;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 use k2v_client::{Bucket, Error, KeyRange};
@@ -59,14 +59,14 @@ impl Terminal {
         }
         self.error(&failure.to_string());
         if let Some(hint) = failure.hint() {
-            self.print_labelled("hint", text::KEY, &hint);
+            self.print_labelled("hint", style::KEY, &hint);
         }
     }
 
     /// Prints an error that does not end the command.
     pub(crate) fn error(self, text: &str) {
         if !self.is_json {
-            self.print_labelled("error", text::BAD, text);
+            self.print_labelled("error", style::BAD, text);
         }
     }
 
@@ -192,6 +192,7 @@ pub(crate) fn read_input(path: &str) -> Result<Vec<u8>, Failure> {
             format!("read {path}")
         }
     };
+
     let read = if path == "-" {
         io::stdin()
             .lock()
@@ -201,6 +202,7 @@ pub(crate) fn read_input(path: &str) -> Result<Vec<u8>, Failure> {
         File::open(path).and_then(|file| file.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes))
     };
     let length = read.map_err(Failure::io(doing()))?;
+
     if length as u64 > VALUE_BYTES_MAX {
         return Err(Failure::usage(format!(
             "a value of more than {VALUE_BYTES_MAX} bytes is too long for K2V"

@@ -20,6 +20,7 @@ pub(crate) fn foresee(
         let expires = set.values().iter().any(|(_, expiry)| expiry.is_some());
         return expires.then(|| "the value expires, and this server would keep it for ever".into());
     };
+
     for (key, max) in [
         (pk, limits.partition_key_bytes_max),
         (sk, limits.sort_key_bytes_max),
@@ -31,6 +32,7 @@ pub(crate) fn foresee(
             ));
         }
     }
+
     let siblings = set.values().len();
     let sibling_bytes = if siblings > 1 { set.lengths().sum() } else { 0 };
     let reasons: Vec<_> = [

@@ -94,6 +94,8 @@ impl<'a> SideBySide<'a> {
                     self.partition = Some(pk);
                     return triple;
                 }
+
+                // The partition has ended or failed: skip the records that it has left.
                 while self
                     .records
                     .next_if(|key| key.0 == pk)
@@ -102,6 +104,9 @@ impl<'a> SideBySide<'a> {
                 {}
                 triple?;
             }
+
+            // The next partition is the first that the source has, or that an earlier copy
+            // recorded.
             if self.source.upcoming.is_empty() {
                 self.read_ahead().await?;
             }
@@ -121,6 +126,7 @@ impl<'a> SideBySide<'a> {
             else {
                 return Ok(None);
             };
+
             self.source.enter(&pk);
             self.target.enter(&pk);
             if pk.is_empty() {

@@ -99,15 +99,19 @@ impl State {
         let draft = self.folder.join("draft");
         let mut old = Records::open(&path)?;
         let mut new = BufWriter::new(File::create(&draft)?);
+
         let mut next = read_batch(&mut journal)?;
         while let Some((number, rows)) = next {
             next = read_batch(&mut journal)?;
+            // A later entry for the same batch replaces this one.
             if next
                 .as_ref()
                 .is_some_and(|(following, _)| *following == number)
             {
                 continue;
             }
+
+            // Merge by key. A row replaces the old record, and an empty one removes it.
             for row in rows {
                 while let Some(earlier) = old.next_if(|key| *key < row.0)? {
                     write_line(&mut new, &earlier)?;
@@ -121,6 +125,7 @@ impl State {
         while let Some(later) = old.next_if(|_| true)? {
             write_line(&mut new, &later)?;
         }
+
         write_line(&mut new, &None::<Row>)?;
         new.into_inner()?.sync_all()?;
         fs::rename(draft, path)?;

@@ -163,6 +163,7 @@ impl<'a> Walk<'a> {
                 }
             },
         }
+
         if record != triple.record {
             self.batch.rows.push((triple.key, record));
         }
@@ -183,7 +184,10 @@ impl<'a> Walk<'a> {
             Some(item) => ValueSet::of(Some(item)),
             None => ValueSet::from_iter([(Value::Tombstone, None)]),
         };
-        foresee(key, &set, self.copier.limits).map_or(Ok(()), Err)?;
+        if let Some(reason) = foresee(key, &set, self.copier.limits) {
+            return Err(reason);
+        }
+
         let writes = set.writes(&key.0, &key.1, target.as_ref().map(|item| &item.token));
         self.batch.bytes += set
             .lengths()
@@ -253,6 +257,8 @@ impl<'a> Walk<'a> {
         if is_open {
             tokio::time::sleep(RESEND_PAUSE).await;
         }
+
+        // Refused items are reported, and not sent again.
         for refusal in writer.refused {
             let Some(at) = transfers
                 .iter()
@@ -280,6 +286,8 @@ impl<'a> Walk<'a> {
             let finding = finding(key, Difference::Refused(Side::Target), Some(reason));
             self.found(finding);
         }
+
+        // Read the others back, and record what the target holds now.
         let keys = transfers
             .iter()
             .map(|transfer| &self.batch.rows[transfer.row].0);
@@ -438,6 +446,7 @@ impl Copier<'_> {
         {
             return Ok(());
         }
+
         let mut triples = SideBySide::new(self.source, Some(target), state, self.prefix)?;
         let mut shares_keys = false;
         let mut has_records = false;
@@ -450,12 +459,15 @@ impl Copier<'_> {
             if record.is_base(source) || record.is_base(target) {
                 return Ok(());
             }
+
             shares_keys |=
                 source.is_present() && target.is_present() && record == Record::default();
             has_records |= record != Record::default();
             absent += u64::from(source.is_live() && !target.is_present());
         }
-        if (shares_keys || self.is_dedicated && !has_records) && absent > 0 {
+
+        let was_copied_before = shares_keys || (self.is_dedicated && !has_records);
+        if was_copied_before && absent > 0 {
             return Err(CopyError::Unrecorded {
                 absent,
                 folder: state.folder().into(),

@@ -129,6 +129,7 @@ impl Writer {
                 Err(error) => self.send_separately(error).await?,
             }
         }
+
         self.waiting_writes = 0;
         self.waiting_bytes = 0;
         Ok(())
@@ -151,6 +152,7 @@ impl Writer {
         else {
             return self.bucket.insert_batch(writes).await;
         };
+
         match expiry {
             None if condition.is_none() => {
                 self.bucket
@@ -175,6 +177,7 @@ impl Writer {
         let Some(change) = self.waiting.front() else {
             return Ok(());
         };
+
         if change.writes.len() > 1 && matches!(error, Error::TooLarge(_)) {
             let mut refused = None;
             for write in &change.writes {
@@ -193,6 +196,7 @@ impl Writer {
                 Some(refusal) => error = refusal,
             }
         }
+
         let Some(Change { number, writes }) = self.waiting.pop_front() else {
             return Ok(());
         };

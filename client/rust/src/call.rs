@@ -10,7 +10,7 @@ use crate::range::KeyRange;
 use crate::retry::Safety;
 use crate::seconds::Seconds;
 use crate::token::{CausalityToken, SeenMarker};
-use crate::{limits, sign};
+use crate::{limits, percent};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method};
 use serde::Serialize;
@@ -145,6 +145,7 @@ impl Call {
         if op.condition.is_some() {
             return Ok(Self::insert_batch(bucket, std::slice::from_ref(op))?.asking_for_tokens());
         }
+
         check_options(op)?;
         let method = if op.value.is_tombstone() {
             Method::DELETE
@@ -156,6 +157,7 @@ impl Call {
             partition_path(bucket, &op.partition_key)?,
             write_safety([op]),
         );
+
         let expiry = op
             .expiry
             .and_then(Expiry::parameter)
@@ -168,6 +170,7 @@ impl Call {
         );
         pairs.sort_unstable();
         call.query = query(pairs);
+
         call.token = op.token.as_ref().map(token_header).transpose()?;
         if let Value::Data(data) = &op.value {
             call.content_type = Some(OCTET_STREAM);
@@ -406,14 +409,14 @@ fn bucket_path(bucket: &str) -> Result<String, InvalidArgument> {
     if bucket.contains("://") {
         return Err(InvalidArgument::UrlAsBucket);
     }
-    Ok(format!("/{}", sign::encoded_segment(bucket)))
+    Ok(format!("/{}", percent::encoded_segment(bucket)))
 }
 
 fn partition_path(bucket: &str, pk: &str) -> Result<String, InvalidArgument> {
     Ok(format!(
         "{}/{}",
         bucket_path(bucket)?,
-        sign::encoded_segment(partition_key(pk)?)
+        percent::encoded_segment(partition_key(pk)?)
     ))
 }
 
@@ -450,7 +453,7 @@ fn token_text(token: &CausalityToken) -> Result<&str, InvalidArgument> {
 fn query<'a>(pairs: impl IntoIterator<Item = (&'static str, &'a str)>) -> String {
     let pairs = pairs
         .into_iter()
-        .map(|(name, value)| format!("{name}={}", sign::encoded(value)));
+        .map(|(name, value)| format!("{name}={}", percent::encoded(value)));
     pairs.collect::<Vec<_>>().join("&")
 }
 

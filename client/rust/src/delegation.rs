@@ -150,6 +150,7 @@ impl Bucket {
             Scope::Prefix(prefix) => Some(prefix.as_str()),
             Scope::AllPartitions => None,
         };
+
         let now = self.client.now();
         let policy = Policy {
             expires: unix_seconds(now).saturating_add(whole_seconds(delegation.expires_in)),
@@ -163,6 +164,7 @@ impl Bucket {
             bytes_per_second: delegation.bytes_per_second,
             stored_bytes: delegation.stored_bytes,
         };
+
         let session_token =
             URL_SAFE_NO_PAD.encode(serde_json::to_vec(&policy).map_err(InvalidArgument::Json)?);
         let signer = self.client.signer();

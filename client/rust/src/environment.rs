@@ -108,6 +108,7 @@ fn settings(read: Read<'_>) -> Result<ConnectionUrl, InvalidArgument> {
             _ => Ok(url),
         };
     }
+
     Ok(ConnectionUrl {
         endpoint: required(
             read,

@@ -269,11 +269,13 @@ impl Follower {
             if let Some(event) = self.owed.pop_front() {
                 return Ok(event);
             }
+
             let received = match self.polled.clone() {
                 Some((pk, range)) => self.poll(pk, &range).await,
                 None => self.receive().await,
             };
             let Err(error) = received else { continue };
+
             let error = error.in_answer(self.connection.take().and_then(|lost| lost.request_id));
             if matches!(error, Error::SlowDown(_)) {
                 (self.on_interruption)(&error);
@@ -281,6 +283,7 @@ impl Follower {
             let Err(error) = throttle.wait_out(error, Duration::ZERO).await else {
                 continue;
             };
+
             self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
             let policy = self.bucket.client.retry_policy();
             // A poll has made its attempts already.
@@ -289,6 +292,7 @@ impl Follower {
             if !error.is_transient() || (!self.is_established && is_exhausted) {
                 return Err(error);
             }
+
             (self.on_interruption)(&error);
             sleep(policy.pause(self.failures_in_a_row, rand::random())).await;
         }
@@ -313,7 +317,9 @@ impl Follower {
             }
             changes => changes?,
         };
-        let is_first = !std::mem::replace(&mut self.is_established, true);
+
+        let is_first = !self.is_established;
+        self.is_established = true;
         self.failures_in_a_row = 0;
         let Some(Changes {
             items,
@@ -321,21 +327,28 @@ impl Follower {
             is_whole,
         }) = changes
         else {
-            self.owed.extend(is_first.then_some(Event::Ready));
+            if is_first {
+                self.owed.push_back(Event::Ready);
+            }
             return Ok(());
         };
-        self.owed.extend(is_whole.then_some(Event::Reset {
-            partition_key: None,
-            reason: self.reason,
-        }));
+
+        // The poll's answer becomes the events that a stream would have sent.
+        if is_whole {
+            self.owed.push_back(Event::Reset {
+                partition_key: None,
+                reason: self.reason,
+            });
+        }
         self.owed.extend(items.into_iter().map(|entry| Event::Item {
             partition_key: pk.clone(),
             entry,
         }));
-        self.owed
-            .extend((is_whole || is_first).then_some(Event::Ready));
-        self.owed
-            .push_back(Event::Cursor(seen.insert(marker).clone()));
+        if is_whole || is_first {
+            self.owed.push_back(Event::Ready);
+        }
+        *seen = Some(marker.clone());
+        self.owed.push_back(Event::Cursor(marker));
         Ok(())
     }
 
@@ -349,10 +362,12 @@ impl Follower {
         if let Some(raw) = parser.pop() {
             return self.on_event(raw);
         }
+
         let bytes_max = client.response_bytes_max();
         if parser.held_bytes() > bytes_max {
             return Err(Error::ResponseTooLarge { bytes_max });
         }
+
         let after = limits::EVENTS_SILENCE_MAX;
         let frame = timeout(after, body.frame())
             .await

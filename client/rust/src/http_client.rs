@@ -144,6 +144,7 @@ impl Connecting {
         } else {
             RootCertStore::empty()
         };
+
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder
             .pool_timer(TokioTimer::new())
@@ -154,6 +155,7 @@ impl Connecting {
             .http2_only(self.http2_only);
         let connector = self.connector(roots)?;
         let transport = Arc::new(builder.build::<_, Full<Bytes>>(connector.clone()));
+
         // Each stream has its own share of the connection's window, so a watch that is not read
         // stops no other.
         builder
@@ -178,12 +180,14 @@ impl Connecting {
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(self.connect_timeout));
         tcp.set_keepalive(Some(limits::TCP_KEEPALIVE));
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(InvalidArgument::TlsVersions)?
             .with_root_certificates(roots)
             .with_no_client_auth();
+
         let builder = HttpsConnectorBuilder::new()
             .with_tls_config(tls)
             .https_or_http();

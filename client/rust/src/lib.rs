@@ -138,6 +138,7 @@ mod op;
 mod outage;
 mod pages;
 mod partition;
+mod percent;
 mod poll;
 mod queue;
 mod range;

@@ -115,6 +115,7 @@ impl Lock {
                 }
                 Err(error) => return Err(error),
             }
+
             if started.elapsed() >= wait {
                 return Ok(None);
             }
@@ -178,6 +179,7 @@ impl HeldLock {
         } = &self.lock;
         let since = (Instant::now(), SystemTime::now());
         let touch = partition.write(Op::touch(name, Expiry::In(*lease)), written);
+
         // A 429 that outlasts the lease is returned, so that the holder learns why it loses the
         // lock.
         let patience = self.is_held().then(|| self.time_left() / 4 * 3);
@@ -240,27 +242,21 @@ impl HeldLock {
             match timeout(self.time_left(), self.renew()).await {
                 Ok(Ok(true)) => cause = None,
                 Ok(Err(error)) => {
-                    sleep(
-                        error
-                            .retry_after()
-                            .unwrap_or(limits::RENEWAL_PAUSE)
-                            .min(self.time_left()),
-                    )
-                    .await;
+                    let pause = error.retry_after().unwrap_or(limits::RENEWAL_PAUSE);
+                    sleep(pause.min(self.time_left())).await;
                     cause = Some(Box::new(error));
                 }
                 Ok(Ok(false)) | Err(_) => {}
             }
         }
-        let was_held = self.is_held()
-            && !matches!(
-                timeout(self.time_left(), self.release()).await,
-                Ok(Ok(false))
-            );
-        if was_held {
-            Ok(())
-        } else {
-            Err(Error::LockLost(cause))
+
+        if !self.is_held() {
+            return Err(Error::LockLost(cause));
+        }
+        match timeout(self.time_left(), self.release()).await {
+            Ok(Ok(false)) => Err(Error::LockLost(cause)),
+            // The work ended within the lease. If the release fails, the lease ends by itself.
+            _ => Ok(()),
         }
     }
 

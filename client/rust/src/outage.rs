@@ -50,9 +50,11 @@ impl Reporter {
         let time_left = || wait.saturating_sub(started.elapsed());
         let after = wait.saturating_add(limits::WAIT_GRACE);
         let mut failures = 0_u32;
+
         loop {
             let overdue = async {
                 sleep(after.saturating_sub(started.elapsed())).await;
+                // The attempt may have prolonged its time.
                 while END.with(Cell::get) > Instant::now() {
                     sleep_until(END.with(Cell::get)).await;
                 }
@@ -60,6 +62,7 @@ impl Reporter {
                     CAUSE.with(Cell::take).unwrap_or(Error::Timeout { after }),
                 )))
             };
+
             let bounded = CAUSE.scope(
                 Cell::default(),
                 select(Box::pin(attempt(time_left())), Box::pin(overdue)),
@@ -73,6 +76,7 @@ impl Reporter {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
+
             failures = failures.saturating_add(1);
             let pause = error.retry_after().unwrap_or_default()
                 + RetryPolicy::default().pause(failures, rand::random());

@@ -200,6 +200,7 @@ impl Partition {
         let started = Instant::now();
         let mut throttle = Throttle::within(wait);
         loop {
+            // One request waits only so long, so a longer wait takes several.
             let part = wait
                 .saturating_sub(started.elapsed())
                 .min(limits::TAKE_WAIT_MAX);
@@ -209,6 +210,7 @@ impl Partition {
                 wait: (!part.is_zero()).then(|| part.into()),
             };
             let call = Call::take(&self.bucket.name, &self.key, &take)?;
+
             let error = match self
                 .bucket
                 .client

@@ -166,12 +166,15 @@ impl Queue {
                 .partition
                 .send_take(range, Some(self.lease), wait, |body| self.parse(body))
                 .await?;
+
             let Some(job) = jobs
                 .first()
                 .filter(|job| stuck.as_ref().is_none_or(|(name, _)| job.name != *name))
             else {
                 return stuck.map_or(Ok(jobs), |(_, error)| Err(error));
             };
+
+            // A job without attempts left goes to the dead letters, and the next one is taken.
             let Some((_, target)) = self
                 .dead_letter
                 .as_ref()

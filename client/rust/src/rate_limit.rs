@@ -62,6 +62,7 @@ impl RateLimit {
         if !(1..=self.limit).contains(&cost) {
             return Err(InvalidArgument::Cost { limit: self.limit }.into());
         }
+
         match self
             .partition
             .incr(counter, cost.into())

@@ -6,10 +6,10 @@
 use crate::error::InvalidArgument;
 use crate::expiry::{unix_seconds, whole_seconds};
 use crate::limits;
+use crate::percent::{encode_path_again, encoded};
 use hmac::{Hmac, KeyInit, Mac};
 use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::{Digest, Sha256};
 use std::fmt;
 use std::sync::OnceLock;
@@ -106,6 +106,7 @@ impl Signer {
         if valid_for > limits::PRESIGNED_VALIDITY_MAX {
             return Err(InvalidArgument::PresignedValidity);
         }
+
         let date_time = timestamp(now);
         let credential = encoded(&format!("{}/{}", self.key_id, self.scope(&date_time)));
         let mut query = format!("X-Amz-Algorithm={ALGORITHM}&X-Amz-Credential={credential}");
@@ -117,6 +118,7 @@ impl Signer {
             query.push_str(&format!("&X-Amz-Security-Token={}", encoded(token)));
         }
         query.push_str(&format!("&X-Amz-SignedHeaders=host&{}", request.query));
+
         let headers = HeaderMap::from_iter([(HOST, host.clone())]);
         let request = ToSign {
             query: &query,
@@ -163,18 +165,16 @@ impl Signer {
             encode_path_again(request.path),
             request.query,
         );
+
         let request_hash = hex::encode(Sha256::digest(canonical_request.as_bytes()));
         let string_to_sign = format!(
             "{ALGORITHM}\n{date_time}\n{}\n{request_hash}",
             self.scope(date_time)
         );
-        (
-            hex::encode(hmac(
-                &self.signing_key(&date_time[..8]),
-                string_to_sign.as_bytes(),
-            )),
-            signed_names,
-        )
+
+        let key = self.signing_key(&date_time[..8]);
+        let signature = hex::encode(hmac(&key, string_to_sign.as_bytes()));
+        (signature, signed_names)
     }
 
     fn scope(&self, date_time: &str) -> String {
@@ -283,40 +283,6 @@ fn civil_from_days(days_since_1970: u64) -> (u64, u64, u64) {
     (year, month, day)
 }
 
-// Percent-encoding of keys, so that every key survives every hop.
-//
-// Every byte outside RFC 3986's unreserved set is encoded, including `/`. A partition key is
-// therefore always one path segment, and proxies find nothing in it to normalise.
-
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
-const ESCAPED_AGAIN: &AsciiSet = &ESCAPED.remove(b'/');
-
-/// `text` with every byte but the unreserved ones as `%XX`.
-pub(crate) fn encoded(text: &str) -> String {
-    utf8_percent_encode(text, ESCAPED).to_string()
-}
-
-/// One path segment. A key of one or two dots would be a *dot segment*, which proxies remove
-/// from a path, so there the dots are encoded as well.
-pub(crate) fn encoded_segment(segment: &str) -> String {
-    let escaped = if segment == "." || segment == ".." {
-        NON_ALPHANUMERIC
-    } else {
-        ESCAPED
-    };
-    utf8_percent_encode(segment, escaped).to_string()
-}
-
-/// Encodes a path that is already encoded once more, as SigV4's canonical URI asks: `/` stays, `%`
-/// becomes `%25`.
-fn encode_path_again(path: &str) -> String {
-    utf8_percent_encode(path, ESCAPED_AGAIN).to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -401,49 +367,6 @@ mod tests {
                 || (day >= 28 && next == (year, month + 1, 1))
                 || (month == 12 && day == 31 && next == (year + 1, 1, 1));
             prop_assert!(is_next_day, "{:?} then {:?}", (year, month, day), next);
-        }
-    }
-
-    fn decode(text: &str) -> String {
-        percent_encoding::percent_decode_str(text)
-            .decode_utf8()
-            .unwrap()
-            .into_owned()
-    }
-
-    fn check_segment(key: &str, expected: &str) {
-        assert_eq!(encoded_segment(key), expected);
-    }
-
-    #[test]
-    fn awkward_keys_become_one_plain_segment() {
-        check_segment("a//b", "a%2F%2Fb");
-        check_segment("a/../b", "a%2F..%2Fb");
-        check_segment("/x", "%2Fx");
-        check_segment("%2F", "%252F");
-        check_segment("..", "%2E%2E");
-        check_segment(".", "%2E");
-        check_segment("...", "...");
-        check_segment("\"'\n", "%22%27%0A");
-        check_segment("é🦀", "%C3%A9%F0%9F%A6%80");
-        check_segment("a b+c", "a%20b%2Bc");
-    }
-
-    #[test]
-    fn the_canonical_path_is_encoded_a_second_time() {
-        assert_eq!(encode_path_again("/b/a%2Fb"), "/b/a%252Fb");
-    }
-
-    proptest! {
-        #[test]
-        fn every_key_survives_a_round_trip(key in any::<String>()) {
-            prop_assert_eq!(decode(&encoded_segment(&key)), key);
-        }
-
-        #[test]
-        fn an_encoded_key_holds_only_unreserved_bytes_and_escapes(key in any::<String>()) {
-            let out = encoded(&key);
-            prop_assert!(out.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%".contains(&byte)));
         }
     }
 }

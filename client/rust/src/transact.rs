@@ -155,6 +155,7 @@ impl Partition {
         let Some(first) = ops.first() else {
             return Ok(Vec::new());
         };
+
         let client = &self.bucket.client;
         let mut call = Call::transact(&self.bucket.name, &self.key, ops)?;
         call.patience = patience;
@@ -163,6 +164,7 @@ impl Partition {
             check_count(ops.len(), results.len())?;
             results.into_iter().map(convert).collect()
         };
+
         let outcome = match call.safety {
             Safety::Read => client
                 .send(&call)
@@ -170,6 +172,7 @@ impl Partition {
                 .and_then(|answer| answer.json(parse)),
             _ => client.write(&call, |answer| answer.json(parse)).await,
         };
+
         let Err(Error::InvalidRequest(refusal)) = outcome else {
             return outcome;
         };

@@ -2,8 +2,8 @@
 
 use crate::endpoint_pool::Endpoint;
 use crate::error::InvalidArgument;
+use crate::percent::encoded;
 use crate::setting::cleaned;
-use crate::sign::encoded;
 use percent_encoding::percent_decode_str;
 use std::fmt;
 use std::str::FromStr;
@@ -89,6 +89,7 @@ impl ConnectionUrl {
         let (rest, bucket) = rest.split_once('/').unwrap_or((rest, ""));
         let (key, hosts) = rest.split_once('@')?;
         let (key_id, secret) = key.split_once(':')?;
+
         let is_host = |host: &str| {
             host.chars()
                 .all(|c| c.is_ascii_alphanumeric() || "_.:[]-".contains(c))
@@ -109,6 +110,7 @@ impl ConnectionUrl {
                 Some(decoded(bucket)?)
             },
         };
+
         for option in query.split('&').filter(|option| !option.is_empty()) {
             match option.split_once('=')? {
                 ("region", region) => url.region = decoded(region)?,

@@ -178,6 +178,7 @@ pub(crate) fn resolve(
     if meant_bucket.is_some() && meant_bucket != env(names.bucket) {
         return Err(contradiction(names, names.bucket, "buckets"));
     }
+
     let named_secret = named.secret()?;
     let default_secret = default.secret()?;
     let timeout = options
@@ -192,6 +193,7 @@ pub(crate) fn resolve(
     // A session token belongs to the secret beside it, and would spoil any other.
     let is_secret_from_environment =
         options.secret.is_none() && named_secret.is_none() && env(names.secret).is_some();
+
     let connection = Connection {
         endpoint: first([
             &options.endpoint,
@@ -252,6 +254,8 @@ pub(crate) fn resolve(
             .or(default.ca_file),
         request_timeout: timeout.map(Duration::from_secs),
     };
+
+    // These settings appear in messages, so a misplaced secret must not be among them.
     for shown in [&connection.endpoint, &connection.region, &connection.key_id]
         .into_iter()
         .chain(&connection.bucket)
@@ -295,6 +299,7 @@ fn profiles(
             None => Ok(Default::default()),
         };
     };
+
     let file = profile::load(&path)?;
     if file
         .profile
@@ -307,6 +312,7 @@ fn profiles(
             path.display()
         ));
     }
+
     match (name, &file.default) {
         (Some(name), _) => Ok((file.get(&name, &path)?, Profile::default())),
         (None, Some(default)) => Ok((Profile::default(), file.get(default, &path)?)),
@@ -371,6 +377,7 @@ impl Connection {
         .user_agent(concat!("k2v-cli/", env!("CARGO_PKG_VERSION")))
         .traceparent(|| environment("TRACEPARENT"))
         .retry(retry);
+
         // `AWS_REGION` may be meant for another service.
         if self.region.origin == Origin::Environment {
             builder = builder.adopt_region();

@@ -146,6 +146,7 @@ pub(crate) fn add(
             "there is a profile {name:?} already: use --replace to overwrite it"
         )));
     }
+
     let becomes_default = known.profile.is_empty() && known.default.is_none();
     let mut document = document(path)?;
     let profiles = document.entry("profile").or_insert_with(|| {
@@ -160,6 +161,7 @@ pub(crate) fn add(
             path.display()
         )));
     };
+
     profiles.insert(name, Item::Table(table_of(profile)));
     if becomes_default {
         document["default"] = value(name);
@@ -200,6 +202,7 @@ fn table_of(profile: &Profile) -> Table {
         ("bucket", profile.bucket.clone()),
         ("ca_file", path(&profile.ca_file)),
     ];
+
     for (name, text) in texts {
         if let Some(text) = text {
             table.insert(name, value(text));

@@ -74,6 +74,7 @@ impl Copy {
                 "source and target are the same bucket: name another with --to-bucket",
             ));
         }
+
         let source = source
             .client_with(retry_policy())?
             .bucket(source.bucket_name()?);
@@ -94,6 +95,7 @@ impl Copy {
             options: &self.options,
             started: Instant::now(),
         };
+
         let bar = terminal::bar(session.terminal, &source, self.prefix.as_deref());
         let bar = bar.await.map_err(Side::Source.failed())?;
         let mut printed = Ok(());
@@ -104,12 +106,14 @@ impl Copy {
             }
             Progress::Found(_) => {}
         };
+
         let report = if self.dry_run {
             copier.plan(Some(&target), &mut progress).await
         } else {
             copier.run(&target, &mut progress).await
         };
         bar.finish_and_clear();
+
         let report = report?;
         let printed = printed.and_then(|()| self.print(session, &report));
         self.verdict(&report).and(printed)
@@ -130,6 +134,7 @@ impl Copy {
                 )));
             }
         }
+
         let has_profile = self.to_profile.is_some()
             || [NAMES.profile, NAMES.url]
                 .into_iter()
@@ -137,6 +142,7 @@ impl Copy {
         let shares_secret = !has_profile
             && self.to_secret.is_none()
             && connection::environment(NAMES.secret).is_none();
+
         // With a target profile or URL, only the bucket name falls back to the source, further
         // below.
         let or_source = |value: &Option<String>, name: &str, source: &Setting<String>| {
@@ -156,11 +162,13 @@ impl Copy {
             ca_file: source.ca_file.clone().filter(|_| !has_profile),
             request_timeout: None,
         };
+
         let terminal = session.terminal;
         let mut target =
             connection::resolve(&options, NAMES, &connection::environment, &mut |remark| {
                 terminal.remark(&remark);
             })?;
+
         if shares_secret {
             target.session_token.clone_from(&source.session_token);
         }
@@ -194,6 +202,7 @@ impl Copy {
                 "{copied} copied; {compared} compared, {equal} the same"
             ))?;
         }
+
         if report.deleted > 0 {
             session.terminal.remark(&format!(
                 "That includes {} at the target.",

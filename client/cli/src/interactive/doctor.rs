@@ -5,7 +5,7 @@
 
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
-use crate::output::{Format, printable, text};
+use crate::output::{Format, printable, style};
 use crate::session::Session;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::Args;
@@ -151,6 +151,7 @@ impl Doctor {
         if answering.is_empty() {
             return Ok(());
         }
+
         // The remaining checks concern the key and the bucket, so any responsive node will do.
         let mut connection = connection;
         connection.endpoint.value = answering.join(",");
@@ -162,6 +163,7 @@ impl Doctor {
         if self.read_only {
             return Ok(());
         }
+
         let partition = delegated_prefix(&connection).unwrap_or_default() + PARTITION;
         findings.push(check_round_trip(&bucket, &partition).await?);
         Ok(())
@@ -197,6 +199,7 @@ async fn reach(
     let client = connection.client_with(RetryPolicy::none())?;
     let call = Call::read_index(bucket, &KeyRange::all().limit(1)).map_err(Error::from)?;
     let request = client.signed_request(&call)?;
+
     let started = SystemTime::now();
     let after = connection.request_timeout.unwrap_or(ANSWER_TIMEOUT);
     let Ok(sent) = tokio::time::timeout(after, client.http_client().send(request)).await else {
@@ -218,6 +221,7 @@ async fn reach(
             None,
         ));
     };
+
     let took = started.elapsed().unwrap_or_default();
     let server = response
         .headers()
@@ -233,6 +237,7 @@ async fn reach(
             connection.endpoint.value
         ),
     );
+
     let date = response
         .headers()
         .get(DATE)
@@ -342,11 +347,12 @@ fn print(session: &mut Session, findings: &[Finding]) -> Result<(), Failure> {
         }
         Format::Table | Format::Raw => {}
     }
+
     for finding in findings {
         let mark = match finding.verdict {
-            Verdict::Good => out.styled(text::GOOD, "ok  "),
-            Verdict::Odd => out.styled(text::ODD, "odd "),
-            Verdict::Bad => out.styled(text::BAD, "BAD "),
+            Verdict::Good => out.styled(style::GOOD, "ok  "),
+            Verdict::Odd => out.styled(style::ODD, "odd "),
+            Verdict::Bad => out.styled(style::BAD, "BAD "),
         };
         let mut head = format!("{mark} {:<12} ", finding.check);
         let texts = [Some(&finding.message), finding.advice.as_ref()];

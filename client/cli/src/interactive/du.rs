@@ -1,7 +1,7 @@
 //! `du`: how much a bucket holds.
 
 use crate::failure::Failure;
-use crate::output::{Cell, Column, Format, Row, Table, bytes, key, text};
+use crate::output::{Cell, Column, Format, Row, Table, bytes, key, style};
 use crate::session::Session;
 use clap::{Args, ValueEnum};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -76,12 +76,14 @@ impl Du {
         if format == Format::Json {
             out.text("{\"partitions\":[")?;
         }
+
         let mut partitions = bucket.partitions().range(self.range()).boxed_local();
         if let Some(sort) = self.sort {
             let mut all: Vec<PartitionCounts> = partitions.try_collect().await?;
             all.sort_by_key(|partition| Reverse(sort.of(partition)));
             partitions = stream::iter(all).map(Ok).boxed_local();
         }
+
         while let Some(partition) = partitions.try_next().await? {
             if self
                 .pk
@@ -90,14 +92,16 @@ impl Du {
             {
                 break;
             }
+
             let is_first = total.partitions == 0;
             total.add(&partition);
             if self.summarize {
                 continue;
             }
+
             match format {
                 Format::Table => {
-                    let name = Cell::styled(key(&partition.partition_key), text::KEY);
+                    let name = Cell::styled(key(&partition.partition_key), style::KEY);
                     table.push(out, self.row(total_of(&partition), name))?;
                 }
                 Format::Json => {
@@ -108,6 +112,7 @@ impl Du {
                 Format::Raw => out.line(&format!("{}\t{}", partition.bytes, partition.raw()))?,
             }
         }
+
         match format {
             Format::Table => {
                 let noun = crate::output::count(total.partitions, "partition");
@@ -115,7 +120,7 @@ impl Du {
                     out,
                     self.row(
                         total,
-                        Cell::styled(format!("(total of {noun})"), text::HEADING),
+                        Cell::styled(format!("(total of {noun})"), style::HEADING),
                     ),
                 )?;
                 table.finish(out)

@@ -83,6 +83,7 @@ impl Export {
         if let Some(resumed) = file.resumed() {
             session.terminal.remark(&resumed);
         }
+
         let bar = self.bar(session, bucket).await?;
         bar.inc(file.lines_before);
         let last = file.last.take();
@@ -96,6 +97,7 @@ impl Export {
             )
             .await;
         bar.finish_and_clear();
+
         // Save the lines before an error too, so that the next attempt resumes after them.
         file.save()?;
         match exported {
@@ -156,6 +158,7 @@ impl Export {
             }
             return Ok(exported);
         }
+
         let keys = self.partitions();
         for pk in keys
             .iter()
@@ -190,6 +193,7 @@ impl Export {
             // The smallest key that is greater than the last one.
             items = items.start(format!("{}\0", last.sk));
         }
+
         let mut exported = 0;
         while let Some(entry) = items.try_next().await? {
             // Tokens are omitted: they are useless elsewhere, and without them equal buckets give

@@ -64,6 +64,7 @@ impl ExportFile {
         if is_restart {
             remove(&partial).map_err(doing(&partial))?;
         }
+
         let has_lines = fs::metadata(&partial).is_ok_and(|partial| partial.len() > 0);
         let run = if has_lines {
             same_run(&mut run_file, &partial, &subject).inspect_err(|_| {
@@ -75,6 +76,8 @@ impl ExportFile {
         } else {
             new_run(&mut run_file, subject).map_err(doing(&run_path))?
         };
+
+        // An interrupted export may have left half a line, which is cut off.
         let open = || -> io::Result<_> {
             let file = OpenOptions::new()
                 .create(true)
@@ -86,6 +89,7 @@ impl ExportFile {
             Ok((BufWriter::new(file), kept))
         };
         let (lines, kept) = open().map_err(doing(&partial))?;
+
         Ok(Self {
             path: path.to_owned(),
             partial,
@@ -156,6 +160,7 @@ fn lock(path: &Path) -> Result<File, Failure> {
             .truncate(false)
             .open(path)
             .map_err(doing())?;
+
         match file.try_lock() {
             // An export that finished meanwhile has removed the file.
             Ok(()) if !path.exists() => {}

@@ -58,6 +58,7 @@ impl GetMany {
             .partition(&self.pk)
             .get_many(self.sk)
             .await?;
+
         let mut listing = Listing::new::<Line>(session.out.format_or(Format::Table));
         let mut missing = Vec::new();
         for (sort_key, item) in items {
@@ -71,6 +72,7 @@ impl GetMany {
             }
         }
         listing.finish(&mut session.out)?;
+
         if missing.is_empty() {
             return Ok(());
         }
@@ -234,6 +236,7 @@ fn print(
             .collect();
         return print_data(session, &values.join(&b'\n'));
     }
+
     let mut listing = Listing::new::<Line>(format);
     for Taken {
         sort_key,

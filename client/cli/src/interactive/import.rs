@@ -86,6 +86,7 @@ impl Import {
         } else {
             OnRefusal::Stop
         };
+
         let mut run = Run {
             import: &self,
             bar: session.terminal.byte_bar(length),
@@ -96,6 +97,7 @@ impl Import {
             tally: Tally::default(),
             skipped: Vec::new(),
         };
+
         let done = run.read(&mut *input).await;
         run.bar.finish_and_clear();
         run.report(done)
@@ -113,6 +115,7 @@ impl Run<'_> {
             if length == 0 {
                 return self.apply().await;
             }
+
             number += 1;
             if let Some(foreign) = foreign(&text).filter(|_| number == 1) {
                 return Err(Failure::other(format!(
@@ -126,6 +129,7 @@ impl Run<'_> {
                     "line {number} is longer than {LINE_BYTES_MAX} bytes"
                 )));
             }
+
             if !text.trim_ascii().is_empty() {
                 match parse(&text, number) {
                     Ok(line) => self.take(Numbered { number, line }).await?,
@@ -160,6 +164,7 @@ impl Run<'_> {
             .map(|item| BatchRead::item(&item.line.pk, &item.line.sk).tombstones())
             .collect();
         let pages = read_all(&self.bucket, &queries).await?;
+
         for (Numbered { number, line }, page) in items.into_iter().zip(pages) {
             let page = match page {
                 Ok(page) => page,
@@ -174,6 +179,7 @@ impl Run<'_> {
                     continue;
                 }
             };
+
             let held = page.items.into_iter().next().map(|entry| entry.item);
             match plan(
                 &line,
@@ -186,6 +192,7 @@ impl Run<'_> {
                 Plan::Write(writes) => self.writer.push(Change { number, writes }).await?,
             }
         }
+
         self.writer.flush().await?;
         self.skip_refused()
     }
@@ -212,10 +219,7 @@ impl Run<'_> {
         self.session.out.format().is_some_and(Format::is_json)
     }
 
-    fn report(mut self, done: Result<(), Failure>) -> Result<(), Failure> {
-        self.skip_refused()?;
-        let terminal = self.session.terminal;
-        self.tally.written += self.writer.acknowledged;
+    fn print_tally(&mut self) -> Result<(), Failure> {
         if self.is_json() {
             self.session.out.json_line(&json!({
                 "written": self.tally.written,
@@ -224,6 +228,7 @@ impl Run<'_> {
                 "skipped": self.skipped.len(),
             }))?;
         }
+
         let did = if self.import.dry_run {
             "would be written"
         } else {
@@ -239,12 +244,22 @@ impl Run<'_> {
         } else {
             format!(", {} skipped", self.skipped.len())
         };
-        terminal.remark(&format!(
+        self.session.terminal.remark(&format!(
             "{} read: {} {did}, {} the same already{kept}{skipped}",
             count(self.tally.total() + self.skipped.len() as u64, "item"),
             self.tally.written,
             self.tally.unchanged
         ));
+        Ok(())
+    }
+
+    /// Prints what was imported, and fails if anything was not.
+    fn report(mut self, done: Result<(), Failure>) -> Result<(), Failure> {
+        self.skip_refused()?;
+        self.tally.written += self.writer.acknowledged;
+        self.print_tally()?;
+
+        let terminal = self.session.terminal;
         if let Err(failure) = done {
             let unknown = self.writer.unacknowledged();
             if let (Some(first), Some(last)) = (unknown.first(), unknown.last()) {
@@ -255,6 +270,7 @@ impl Run<'_> {
             }
             return Err(failure);
         }
+
         if self.import.existing.is_none() && self.tally.kept > 0 {
             let kept = count(self.tally.kept, "item");
             return Err(Failure::other(format!(
@@ -265,6 +281,7 @@ impl Run<'_> {
                     .to_owned(),
             ));
         }
+
         if self.skipped.is_empty() {
             return Ok(());
         }

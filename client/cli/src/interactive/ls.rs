@@ -2,7 +2,7 @@
 
 use crate::failure::Failure;
 use crate::filter::Span;
-use crate::output::{Cell, Column, Format, Line, Row, bytes, key, list, text};
+use crate::output::{Cell, Column, Format, Line, Row, bytes, key, list, style};
 use crate::session::Session;
 use clap::Args;
 use futures_util::TryStreamExt;
@@ -111,12 +111,12 @@ impl Row for PartitionCounts {
     fn cells(&self) -> Vec<Cell> {
         let conflicts = self.conflicts.to_string();
         vec![
-            Cell::styled(key(&self.partition_key), text::KEY),
+            Cell::styled(key(&self.partition_key), style::KEY),
             Cell::number(self.entries),
             if self.conflicts == 0 {
                 Cell::plain(conflicts)
             } else {
-                Cell::styled(conflicts, text::ODD)
+                Cell::styled(conflicts, style::ODD)
             },
             Cell::number(self.values),
             Cell::plain(bytes(self.bytes)),

@@ -21,18 +21,13 @@ pub(crate) mod write;
 mod export_file;
 #[cfg(unix)]
 mod supervisor;
+mod value_source;
 
 use crate::failure::Failure;
 use crate::output::{preview, quoted, sorted};
-use crate::session::Session;
-use crate::terminal::read_input;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use jiff::Timestamp;
 use k2v_client::{Expiry, Item, Seconds, Value};
-use std::io::IsTerminal;
-use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 /// A longer life is a Unix time given by mistake.
@@ -150,72 +145,6 @@ fn explain(siblings: &[Value]) -> String {
         message.push_str(&format!("\n  {}: {}", index + 1, preview(value)));
     }
     message
-}
-
-// The value of a write: an argument, a file, or the standard input.
-
-#[derive(Debug, Args)]
-struct ValueSource {
-    /// The value, as text
-    #[arg(allow_hyphen_values = true)]
-    value: Option<String>,
-    /// The value is the content of a file; - is the standard input
-    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["value", "base64"])]
-    file: Option<String>,
-    /// The value, in base64
-    #[arg(
-        long,
-        value_name = "BASE64",
-        allow_hyphen_values = true,
-        conflicts_with = "value"
-    )]
-    base64: Option<String>,
-}
-
-impl ValueSource {
-    fn read(&self, session: &Session) -> Result<Vec<u8>, Failure> {
-        if let Some(value) = &self.value {
-            if let Some(path) = named_file(value) {
-                let remark = format!(
-                    "the value is the text {value}: `--file {}` writes what is in the file",
-                    quoted(path)
-                );
-                session.terminal.remark(&remark);
-            }
-            return Ok(value.clone().into_bytes());
-        }
-        if let Some(base64) = &self.base64 {
-            let decoded = STANDARD.decode(base64.trim());
-            return decoded
-                .map_err(|error| Failure::usage(format!("the value is not base64: {error}")));
-        }
-        if let Some(path) = &self.file {
-            return read_input(path);
-        }
-        if std::io::stdin().is_terminal() {
-            return Err(Failure::usage(
-                "there is no value: give it as the last argument, with --file, or on the standard input",
-            ));
-        }
-        let value = read_input("-")?;
-        if value.is_empty() {
-            // The likely cause is an empty, unquoted variable in a script.
-            return Err(Failure::usage(
-                "there is no value, and the standard input is empty: write \"\" or --file - for a value of no bytes",
-            ));
-        }
-        Ok(value)
-    }
-}
-
-/// The existing file that a value seems to name, including in the notations that other programs use
-/// for file input.
-fn named_file(value: &str) -> Option<&str> {
-    let path = ["@", "file://"]
-        .into_iter()
-        .find_map(|before| value.strip_prefix(before))
-        .unwrap_or(value);
-    Path::new(path).is_file().then_some(path)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use crate::connection::{self, NAMES, Profile, Secret, profile_names};
 use crate::encoding::text_of;
 use crate::failure::Failure;
-use crate::output::{Cell, Column, Format, Listing, Row, key, text};
+use crate::output::{Cell, Column, Format, Listing, Row, key, style};
 use crate::session::Session;
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -82,7 +82,7 @@ impl Row for ProfileRow {
     fn cells(&self) -> Vec<Cell> {
         let text = |text: &Option<String>| Cell::plain(text.as_deref().map_or("-".into(), key));
         vec![
-            Cell::styled(key(&self.name), text::KEY),
+            Cell::styled(key(&self.name), style::KEY),
             Cell::plain(if self.default { "yes" } else { "" }),
             text(&self.endpoint),
             text(&self.region),
@@ -147,6 +147,7 @@ impl Add {
         };
         let endpoint = options.endpoint.or_else(|| env(NAMES.endpoint));
         let key_id = options.key_id.or_else(|| env(NAMES.key_id));
+
         if options.secret.is_some() && self.secret_file.is_some() {
             return Err(Failure::usage(
                 "--secret and --secret-file both give a secret: keep one",
@@ -180,6 +181,7 @@ impl Add {
                 NAMES.secret,
             ));
         }
+
         Ok(Profile {
             endpoint: Some(endpoint.ok_or_else(|| {
                 missing(

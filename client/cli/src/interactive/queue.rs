@@ -1,7 +1,8 @@
 //! `enqueue` and `work`, the two ends of a job queue, and `queue`, which counts its jobs.
 
 use super::supervisor::{Supervisor, check_program};
-use super::{ValueSource, parse_delay, parse_duration, parse_positive};
+use super::value_source::ValueSource;
+use super::{parse_delay, parse_duration, parse_positive};
 use crate::failure::Failure;
 use crate::output::{Format, key};
 use crate::session::Session;
@@ -119,6 +120,7 @@ impl Work {
         if let (Some(max_attempts), Some(pk)) = (self.max_attempts, &self.dead_letter) {
             queue = queue.dead_letter(max_attempts, &bucket.partition(pk));
         }
+
         let mut supervisor = Supervisor::new()?.letting_finish();
         let wait = self.wait.unwrap_or(Duration::MAX);
         let report_move = |name: String| {
@@ -127,6 +129,7 @@ impl Work {
                 key(&name)
             ));
         };
+
         loop {
             let mut jobs = tokio::select! {
                 biased;
@@ -136,9 +139,11 @@ impl Work {
             let Some(job) = jobs.pop().map(Job::keep) else {
                 return Ok(());
             };
+
             let name = job.name.clone();
             let is_last_attempt = job.is_last_attempt();
             let code = self.run_job(&mut supervisor, &job).await?;
+
             let settled = if code == 0 {
                 job.ack().await
             } else {

@@ -42,6 +42,7 @@ impl RateLimit {
         if self.reset {
             return limit.reset(self.key).await.map_err(Failure::write);
         }
+
         let hit = limit
             .hit(self.key, self.cost)
             .await
@@ -51,6 +52,7 @@ impl RateLimit {
             let verdict = json!({"allowed": hit.allowed, "remaining": hit.remaining, "retry_after": retry_after});
             session.out.json_line(&verdict)?;
         }
+
         if hit.allowed {
             return Ok(());
         }

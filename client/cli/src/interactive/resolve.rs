@@ -4,7 +4,7 @@ use super::{ExpiryOptions, conflict};
 use crate::failure::Failure;
 use crate::output::{
     Cell, Column, Line, Row, conflict_preview, count, key, list, preview, quoted, short_key,
-    sorted, text,
+    sorted, style,
 };
 use crate::session::Session;
 use crate::{connection, terminal};
@@ -92,6 +92,7 @@ impl Resolve {
             }
             return self.resolve(session, &bucket, pk, sk, item).await;
         }
+
         let mut resolved = 0;
         for pk in partitions_with_conflicts(&bucket, self.pk.clone()).await? {
             let conflicts: Vec<Entry> = bucket.items(&pk).conflicts_only().try_collect().await?;
@@ -101,6 +102,7 @@ impl Resolve {
                 resolved += 1;
             }
         }
+
         let verb = if self.dry_run {
             "would be resolved"
         } else {
@@ -124,6 +126,7 @@ impl Resolve {
             } => *number == 1,
             _ => true,
         };
+
         let pk = quoted(pk);
         let sk = quoted(sk);
         let found = format!(
@@ -134,6 +137,7 @@ impl Resolve {
             session.terminal.remark(&found);
             return Ok(());
         }
+
         let hint = match &self.choice {
             Choice { delete: true, .. } => format!("`k2v-cli rm {pk} {sk}` deletes it."),
             _ => format!("`k2v-cli put {pk} {sk} VALUE` writes another value."),
@@ -156,6 +160,7 @@ impl Resolve {
                 let value = preview(&value);
                 return session.out.line(&format!("would write {sk}: {value}"));
             }
+
             let kept = item
                 .expires_at()
                 .filter(|_| !self.never_expires)
@@ -173,6 +178,7 @@ impl Resolve {
                 .insert_batch(&[write])
                 .await
                 .map_err(Failure::write)?;
+
             item = bucket.read_item(pk, sk).await?;
             if !item.is_conflict() {
                 return Ok(());
@@ -183,6 +189,7 @@ impl Resolve {
                 break;
             }
         }
+
         let failure = conflict(pk, sk, &item);
         let message = format!("another writer added a value meanwhile; {failure}");
         Err(Failure::Conflict {
@@ -211,12 +218,14 @@ impl Resolve {
             }
             return Ok(Value::from(merged));
         }
+
         if let Some(text) = &self.choice.value {
             return Ok(Value::from(text));
         }
         if self.choice.delete {
             return Ok(Value::Tombstone);
         }
+
         let can_ask = session.terminal.is_interactive();
         let editor =
             connection::environment("VISUAL").or_else(|| connection::environment("EDITOR"));
@@ -240,6 +249,7 @@ impl Resolve {
                 ));
             }
         };
+
         number
             .checked_sub(1)
             .and_then(|index| siblings.get(index))
@@ -294,9 +304,9 @@ impl Row for Conflict {
 
     fn cells(&self) -> Vec<Cell> {
         vec![
-            Cell::styled(key(&self.0.pk), text::KEY),
-            Cell::styled(key(&self.0.sk), text::KEY),
-            Cell::styled(conflict_preview(&self.0.v), text::ODD),
+            Cell::styled(key(&self.0.pk), style::KEY),
+            Cell::styled(key(&self.0.sk), style::KEY),
+            Cell::styled(conflict_preview(&self.0.v), style::ODD),
         ]
     }
 
@@ -374,6 +384,7 @@ pub(crate) fn run(
         .stdout(Stdio::piped())
         .spawn()
         .map_err(Failure::io("start the merge command"))?;
+
     let output = pipe_through(&mut child, &input);
     if output.is_err() {
         // The command may be blocked on its output, which is no longer needed.
@@ -382,6 +393,7 @@ pub(crate) fn run(
     let status = child
         .wait()
         .map_err(Failure::io("wait for the merge command"))?;
+
     let output = output.map_err(Failure::io("talk with the merge command"))?;
     if !status.success() {
         return Err(Failure::other(format!(
@@ -413,6 +425,7 @@ fn pipe_through(child: &mut Child, input: &[u8]) -> io::Result<Vec<u8>> {
     let (Some(mut stdin), Some(stdout)) = (stdin, stdout) else {
         return Err(io::ErrorKind::BrokenPipe.into());
     };
+
     thread::scope(|scope| {
         let writer = scope.spawn(move || match stdin.write_all(input) {
             // The command is free to ignore its input.
@@ -424,6 +437,7 @@ fn pipe_through(child: &mut Child, input: &[u8]) -> io::Result<Vec<u8>> {
         writer
             .join()
             .unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))?;
+
         if output.len() as u64 > OUTPUT_BYTES_MAX {
             return Err(io::Error::other(format!(
                 "it printed more than {OUTPUT_BYTES_MAX} bytes"
@@ -448,6 +462,7 @@ fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>,
         .write_all(buffer.text.as_bytes())
         .and_then(|()| file.flush());
     written.map_err(Failure::io("write the file to edit"))?;
+
     // The variables may contain arguments, so a shell runs them.
     let status = Command::new("sh")
         .arg("-c")
@@ -461,6 +476,7 @@ fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>,
             "nothing was done: the editor failed ({status})"
         )));
     }
+
     // Reopen by path, because many editors save by renaming a new file.
     let edited =
         std::fs::read_to_string(file.path()).map_err(Failure::io("read the edited file"))?;
@@ -491,6 +507,8 @@ impl Buffer {
                 ))),
             })
             .collect::<Result<Vec<_>, _>>()?;
+
+        // Comments are left out of the result, so no line of a value may look like one.
         let begins_a_line = |comment: &&str| {
             texts
                 .iter()
@@ -502,6 +520,7 @@ impl Buffer {
                 "the values hold lines like every mark for comments: use --keep, --value or --merge",
             ));
         };
+
         let mut text = format!(
             "{comment} Item {} / {} holds {} concurrent values, one below the other.\n\
              {comment} Leave what it should hold instead, save and quit. Lines that begin with {comment:?} are\n\
@@ -524,6 +543,7 @@ impl Buffer {
                 }
             }
         }
+
         let ends_in_line_feed = texts.iter().flatten().any(|text| text.ends_with('\n'));
         Ok(Self {
             text,

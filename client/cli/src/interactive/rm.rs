@@ -72,6 +72,7 @@ impl Rm {
         if self.sk.iter().any(String::is_empty) {
             return Err(Error::from(InvalidArgument::EmptySortKey).into());
         }
+
         let bucket = session.bucket()?;
         let mut missing = Vec::new();
         for sk in &self.sk {
@@ -86,6 +87,7 @@ impl Rm {
                 session.out.line(&format!("would delete {}", key(sk)))?;
             }
         }
+
         if missing.is_empty() {
             return Ok(());
         }
@@ -104,10 +106,12 @@ impl Rm {
                 "say what to delete: sort keys, --prefix, --start, --end, or --all for the whole partition",
             ));
         }
+
         let bucket = session.bucket()?;
         if self.dry_run {
             return self.list(session, &bucket, pk).await;
         }
+
         if session.terminal.is_interactive() && !self.yes {
             let items = count(self.count(&bucket, pk).await?, "item");
             session
@@ -118,6 +122,7 @@ impl Rm {
                 "there is no terminal to ask at: `rm PK --all` deletes the whole partition only with --yes",
             ));
         }
+
         let deleted = bucket
             .delete_batch(&[self.span.batch_delete(pk)])
             .await
@@ -194,6 +199,7 @@ pub(super) async fn run(
     if is_dry_run {
         return list(session, &bucket).await;
     }
+
     if !is_granted {
         if !session.terminal.is_interactive() {
             return Err(Failure::usage(
@@ -207,6 +213,7 @@ pub(super) async fn run(
             "Delete all {items} in {partitions} of the bucket {name}?"
         ))?;
     }
+
     let (deleted, done) = delete_all(session, &bucket).await;
     match done {
         Ok(()) => report(session, deleted),

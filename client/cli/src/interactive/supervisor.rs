@@ -101,6 +101,7 @@ impl Supervisor {
         let [program, arguments @ ..] = words else {
             return Err(Failure::usage("give a command after --"));
         };
+
         let mut command = Command::new(program);
         // Only the foreground process group may read the terminal.
         let has_own_group = input.is_some() || !io::stdin().is_terminal();
@@ -111,6 +112,7 @@ impl Supervisor {
             .args(arguments)
             .envs(variables.iter().cloned())
             .stdin(input.map_or_else(Stdio::inherit, Stdio::from));
+
         let mut exits = listen(Signal::CHILD)?;
         let inherited = children(process::getpid());
         let child = command
@@ -123,6 +125,7 @@ impl Supervisor {
             inherited,
             code: None,
         };
+
         loop {
             if let Some(code) = running.outcome() {
                 return Ok(code);
@@ -130,7 +133,12 @@ impl Supervisor {
             tokio::select! {
                 _ = tokio::time::timeout(CHECK_INTERVAL, exits.recv()) => {}
                 signal = self.next_signal() => {
-                    let is_withheld = signal == Signal::TERM && std::mem::take(&mut self.lets_finish);
+                    let is_withheld = signal == Signal::TERM && self.lets_finish;
+                    if is_withheld {
+                        // A second one is passed on.
+                        self.lets_finish = false;
+                    }
+
                     // The terminal sends these two to the whole foreground group.
                     let has_arrived = !has_own_group && [Signal::INT, Signal::QUIT].contains(&signal);
                     if !is_withheld {

@@ -2,7 +2,7 @@
 
 use crate::failure::{Failure, Sentence};
 use crate::filter::Span;
-use crate::output::{Cell, Column, Format, Line, Out, Row, Table, key, text};
+use crate::output::{Cell, Column, Format, Line, Out, Row, Table, key, style};
 use crate::session::Session;
 use clap::Args;
 use futures_util::stream::{self, BoxStream};
@@ -63,6 +63,7 @@ impl Watch {
         let remark = move |error: &Error| {
             terminal.remark(&format!("interrupted ({}); trying again", Sentence(error)));
         };
+
         let mut events = self.events(&bucket, remark).await;
         let mut event = "change";
         while let Some(received) = events
@@ -97,6 +98,7 @@ impl Watch {
                     {
                         terminal.error(&failure.to_string());
                     }
+
                     match format {
                         Some(Format::Table) => table.push(&mut session.out, event.cells())?,
                         // A watch never ends, so it cannot be a single JSON document.
@@ -189,9 +191,9 @@ pub(super) struct Event {
 impl Event {
     fn cells(&self) -> Vec<Cell> {
         let style = if self.event == "change" {
-            text::GOOD
+            style::GOOD
         } else {
-            text::FAINT
+            style::FAINT
         };
         [vec![Cell::styled(self.event, style)], self.line.cells()].concat()
     }
@@ -203,6 +205,7 @@ pub(super) fn run(command: &str, event: &Event) -> Result<(), Failure> {
     let mut input =
         serde_json::to_vec(event).map_err(|error| Failure::io("write JSON")(error.into()))?;
     input.push(b'\n');
+
     let mut shell = Command::new("sh");
     shell
         .args(["-c", command])
@@ -217,6 +220,7 @@ pub(super) fn run(command: &str, event: &Event) -> Result<(), Failure> {
             shell.env(name, value);
         }
     }
+
     let mut child = shell
         .spawn()
         .map_err(Failure::io("start the command of --exec"))?;
@@ -231,6 +235,7 @@ pub(super) fn run(command: &str, event: &Event) -> Result<(), Failure> {
             _ => {}
         }
     }
+
     let status = child
         .wait()
         .map_err(Failure::io("wait for the command of --exec"))?;

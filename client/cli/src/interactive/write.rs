@@ -1,6 +1,7 @@
 //! `set`, `set-many`, `put`, `incr`, `touch` and `transact`.
 
-use super::{ExpiryOptions, ValueSource, refused_write};
+use super::value_source::ValueSource;
+use super::{ExpiryOptions, refused_write};
 use crate::failure::Failure;
 use crate::output::{Format, key};
 use crate::session::Session;

@@ -1,6 +1,7 @@
 //! Prints results: the output stream, the formats and the terminal width.
 
 mod out;
+pub(crate) mod style;
 mod table;
 pub(crate) mod text;
 
@@ -96,16 +97,16 @@ impl Row for Line {
             .map(|data| data.len() as u64)
             .sum();
         let mut value = match self.v.as_slice() {
-            [single @ Value::Tombstone] => Cell::styled(preview(single), text::FAINT),
+            [single @ Value::Tombstone] => Cell::styled(preview(single), style::FAINT),
             [single] => Cell::plain(preview(single)),
-            several => Cell::styled(conflict_preview(several), text::ODD),
+            several => Cell::styled(conflict_preview(several), style::ODD),
         };
         // It comes first, because the end of a long value is cut.
         if let Some(seconds) = self.expires.iter().flatten().min() {
             value.text = format!("(expires {}) {}", date(*seconds), value.text);
         }
         vec![
-            Cell::styled(key(&self.sk), text::KEY),
+            Cell::styled(key(&self.sk), style::KEY),
             Cell::plain(bytes(size)),
             value,
         ]
@@ -131,11 +132,15 @@ pub(crate) fn sorted(mut values: Vec<Value>) -> Vec<Value> {
 pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
     let mut values = with_expiry(item.values.clone(), &item.expires);
     values.sort();
-    let token = out.styled(text::FAINT, item.token.as_str());
+    let token = out.styled(style::FAINT, item.token.as_str());
     out.line(&format!("causality: {token}"))?;
     if let Some(etag) = &item.etag {
-        out.line(&format!("etag: {}", out.styled(text::FAINT, etag.as_str())))?;
+        out.line(&format!(
+            "etag: {}",
+            out.styled(style::FAINT, etag.as_str())
+        ))?;
     }
+
     let several = values.len() > 1;
     for (index, (value, expiry)) in values.iter().enumerate() {
         let number = if several {
@@ -145,10 +150,10 @@ pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
         };
         // The text before the colon is always a label, never part of the value.
         let line = match value.data().map(|data| (data, readable(data))) {
-            None => format!("value{number} is {}", out.styled(text::FAINT, "deleted")),
+            None => format!("value{number} is {}", out.styled(style::FAINT, "deleted")),
             Some((_, Some(text))) => format!("value{number}: {text}"),
             Some((data, None)) => {
-                let encoding = out.styled(text::FAINT, "(base64)");
+                let encoding = out.styled(style::FAINT, "(base64)");
                 format!("value{number} {encoding}: {}", STANDARD.encode(data))
             }
         };
@@ -157,12 +162,13 @@ pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
             out.line(&format!("expires{number}: {}", date(*seconds)))?;
         }
     }
+
     if several {
         let warning = format!(
             "{} concurrent values: `k2v-cli resolve` makes one of them",
             values.len()
         );
-        out.line(&out.styled(text::ODD, &warning))?;
+        out.line(&out.styled(style::ODD, &warning))?;
     }
     Ok(())
 }

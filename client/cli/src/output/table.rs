@@ -2,7 +2,7 @@
 //! not grow with a listing.
 
 use super::out::Out;
-use super::text;
+use super::style;
 use crate::failure::Failure;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -175,10 +175,11 @@ impl Table {
         if let Some(available) = available {
             fit(self.columns, &mut widths, available);
         }
+
         let style = if self.is_plain {
             anstyle::Style::new()
         } else {
-            text::HEADING
+            style::HEADING
         };
         let head: Vec<Cell> = self
             .columns
@@ -232,6 +233,7 @@ fn print_row(
             Shape::Key if is_narrow => cut_in_the_middle(&cell.text, width),
             Shape::Number | Shape::Text | Shape::Key => cell.text.clone(),
         };
+
         let padding = Cell::plain(" ".repeat(width.saturating_sub(text.width())));
         let cell = Cell::styled(text, cell.style);
         match column.shape {
@@ -244,6 +246,7 @@ fn print_row(
             pieces.push(Cell::plain(GAP));
         }
     }
+
     if let Some(available) = available {
         cut_line(&mut pieces, available);
     }

@@ -1,6 +1,5 @@
 //! Formats untrusted text and numbers for a terminal.
 
-use anstyle::{AnsiColor, Style};
 use k2v_client::Value;
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -127,6 +126,7 @@ pub(crate) fn preview(value: &Value) -> String {
     if data.is_empty() {
         return "(empty)".into();
     }
+
     // The cut may fall inside a character. The bytes before it are still text.
     let head = &data[..data.len().min(PREVIEW_CHARS_MAX * 4)];
     let text = match std::str::from_utf8(head) {
@@ -136,6 +136,7 @@ pub(crate) fn preview(value: &Value) -> String {
         }
         Err(_) => return format!("(binary) {}", hex::encode(&data[..data.len().min(32)])),
     };
+
     let shown: String = text.chars().take(PREVIEW_CHARS_MAX).collect();
     let dots = if shown.len() < data.len() { "…" } else { "" };
     // Quote text that resembles the separators of a row with several values.
@@ -191,15 +192,6 @@ pub(crate) fn count(number: u64, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
 }
-
-// The text styles.
-
-pub(crate) const HEADING: Style = Style::new().bold();
-pub(crate) const KEY: Style = AnsiColor::Cyan.on_default();
-pub(crate) const FAINT: Style = Style::new().dimmed();
-pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
-pub(crate) const BAD: Style = AnsiColor::Red.on_default().bold();
-pub(crate) const ODD: Style = AnsiColor::Yellow.on_default();
 
 /// Quotes a key as one shell word: bare, in single quotes, or as `$'…'` (bash and zsh) if it has
 /// characters that cannot be typed.

@@ -1,7 +1,8 @@
 //! `read-index` and `list`.
 
+use super::json_list::{Head, JsonList};
 use super::range::print_head;
-use super::{Head, JsonList, ListOutput, key_text};
+use super::{ListOutput, key_text};
 use crate::address::PartitionAddress;
 use crate::failure::Failure;
 use crate::filter::{Filter, Paged};
@@ -32,11 +33,13 @@ impl ReadIndex {
         if matches!(format, Format::Jsonl | Format::Raw) {
             return ls::list_partitions(session, &bucket, self.page.key_range()).await;
         }
+
         let out = &mut session.out;
         let partitions = bucket.partitions().range(self.page.key_range());
         if self.page.is_streamable() {
             return print(out, format, Head::NextKey(None), partitions).await;
         }
+
         // These are buffered, as in `read-range`.
         let Page {
             mut items,
@@ -92,6 +95,7 @@ async fn print(
         }
         return table.finish(out);
     }
+
     let mut list = JsonList::begin(out, &head)?;
     while let Some(partition) = partitions.try_next().await? {
         let PartitionCounts {

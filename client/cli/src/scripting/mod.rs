@@ -4,15 +4,15 @@
 
 pub(crate) mod index;
 pub(crate) mod item;
+mod json_list;
 pub(crate) mod range;
 
 use crate::failure::Failure;
-use crate::output::{Format, Out, printable, readable, sorted};
+use crate::output::{Format, Out, printable, readable};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use k2v_client::{Entry, Value};
-use serde::Serialize;
+use k2v_client::Value;
 
 /// The two output forms of a list. The default is human-readable.
 #[derive(Clone, Copy, Debug, Args)]
@@ -42,82 +42,6 @@ fn print_unchanged(out: &mut Out, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json | Format::Jsonl => out.line("null"),
         Format::Table | Format::Raw => out.line("Delay expired and value didn't change."),
-    }
-}
-
-// JSON lists as the older `k2v-cli` prints them, streamed: a range may be larger than the memory.
-//
-// ```json
-// {
-//   "next_key": null,
-//   "values": [
-//     {
-//       "causality": "…",
-//       "sort_key": "…",
-//       "value": ["…", null]
-//     }
-//   ]
-// }
-// ```
-//
-// Fields are in alphabetical order, each nested value is indented by two spaces, and no line feed
-// follows.
-
-/// The fields that precede the values of a list.
-#[derive(Clone, Debug)]
-enum Head {
-    NextKey(Option<String>),
-    SeenMarker(String),
-}
-
-/// An item within a list.
-#[derive(Debug, Serialize)]
-struct EntryJson {
-    causality: String,
-    sort_key: String,
-    value: Vec<Value>,
-}
-
-impl From<Entry> for EntryJson {
-    fn from(entry: Entry) -> Self {
-        let Entry { sort_key, item } = entry;
-        Self {
-            causality: item.token.into(),
-            sort_key,
-            value: sorted(item.values),
-        }
-    }
-}
-
-/// A list that is being printed.
-struct JsonList {
-    is_empty: bool,
-}
-
-impl JsonList {
-    fn begin(out: &mut Out, head: &Head) -> Result<Self, Failure> {
-        match head {
-            Head::NextKey(key) => {
-                out.text("{\n  \"next_key\": ")?;
-                out.json(key)?;
-            }
-            Head::SeenMarker(marker) => {
-                out.text("{\n  \"seen_marker\": ")?;
-                out.json(marker)?;
-            }
-        }
-        out.text(",\n  \"values\": [")?;
-        Ok(Self { is_empty: true })
-    }
-
-    fn push(&mut self, out: &mut Out, value: &impl Serialize) -> Result<(), Failure> {
-        out.text(if self.is_empty { "\n    " } else { ",\n    " })?;
-        self.is_empty = false;
-        out.json_indented(value, 4)
-    }
-
-    fn finish(self, out: &mut Out) -> Result<(), Failure> {
-        out.text(if self.is_empty { "]\n}" } else { "\n  ]\n}" })
     }
 }
 

@@ -1,8 +1,7 @@
 //! `read-range`, `poll-range` and `delete-range`: the commands for the items of a partition.
 
-use super::{
-    EntryJson, Head, Heading, JsonList, ListOutput, key_text, print_unchanged, value_line,
-};
+use super::json_list::{EntryJson, Head, JsonList};
+use super::{Heading, ListOutput, key_text, print_unchanged, value_line};
 use crate::address::PartitionAddress;
 use crate::failure::Failure;
 use crate::filter::{Filter, Keys};
@@ -37,11 +36,13 @@ impl ReadRange {
         if matches!(format, Format::Jsonl | Format::Raw) {
             return ls::list_items(session, &bucket, &query).await;
         }
+
         let out = &mut session.out;
         if self.filter.page.is_streamable() {
             let items = ls::items(&bucket, &query);
             return print_entries(out, format, Head::NextKey(None), items).await;
         }
+
         // These are buffered: one page, because only the server knows where the next one starts, or
         // a whole range in reverse order.
         let Page {

@@ -102,6 +102,7 @@ pub(crate) fn decide(
             Decision::Equal
         };
     }
+
     let write_if = |is_allowed, otherwise| {
         if is_allowed {
             Decision::Write
@@ -116,6 +117,8 @@ pub(crate) fn decide(
             Difference::GoneFromTarget,
         );
     }
+
+    // A side that shows a version which was already replaced has been set back, as by a restore.
     for (side, seen) in [(Side::Source, source), (Side::Target, target)] {
         if !options.overwrite
             && seen.is_present()
@@ -125,12 +128,16 @@ pub(crate) fn decide(
             return Decision::Keep(Difference::SetBack(side));
         }
     }
+
+    // A target that is unchanged since the last copy loses nothing by a write.
     if options.overwrite || record.is_base(target) {
         return write_if(
             source.is_present() || options.delete,
             Difference::GoneFromSource,
         );
     }
+
+    // The target has a write of its own.
     let has_source_changed = record
         .base
         .map_or(source.is_present(), |base| base.content != source.content);

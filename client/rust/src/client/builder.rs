@@ -248,6 +248,7 @@ impl ClientBuilder {
             Some(client) => client,
             None => self.connecting.client(endpoints.is_any_tls())?,
         };
+
         Ok(K2vClient {
             inner: Arc::new(Inner {
                 endpoints,

@@ -165,6 +165,7 @@ impl K2vClient {
                 headers.insert(name, value.clone());
             }
         }
+
         let to_sign = ToSign {
             method: &call.method,
             path: &call.path,
@@ -172,6 +173,7 @@ impl K2vClient {
             body: &call.body,
         };
         inner.signer.sign(&to_sign, &mut headers, now)?;
+
         if endpoint.is_tls {
             // The server may choose HTTP/2, where nginx refuses `Host` beside `:authority`. For
             // HTTP/1.1, hyper takes the header from the URI.

@@ -30,12 +30,14 @@ impl K2vClient {
             .request_timeout
             .min(allowed.saturating_sub(wait) / limits::COPIES_MIN)
             + wait;
+
         let started = Instant::now();
         let mut throttle = Throttle::of_call(policy).at_most(call.patience);
         let time_left = || allowed.saturating_sub(started.elapsed());
         let mut copy = call.with_id(&self.request_id());
         let mut copies = Copies::default();
         outage::prolong(call.upload_time());
+
         loop {
             let chosen = self.endpoint_for(&copy).await?;
             let answer = self
@@ -51,9 +53,12 @@ impl K2vClient {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
+
+            // A 429 that is waited out does not count as a failed copy.
             let Err(error) = throttle.wait_out(error, started.elapsed()).await else {
                 continue;
             };
+
             if matches!(error, Error::Server(_) | Error::InvalidResponse(..)) {
                 self.inner.endpoints.failed(&chosen, &error);
             }
@@ -129,6 +134,7 @@ impl Copies {
             }
             _ => {}
         }
+
         let is_repeatable = match error {
             Error::Server(remote) => remote.status.is_server_error(),
             Error::Tls { .. } => elsewhere || self.was_any_sent,
@@ -145,6 +151,8 @@ impl Copies {
                 Next::Fail
             };
         }
+
+        // The copy may have reached a node, unless the connection failed or a proxy refused it.
         self.was_any_sent |= match error {
             Error::Connect { .. } | Error::Tls { .. } => false,
             Error::Unavailable(remote) if remote.is_foreign() => {
@@ -152,6 +160,7 @@ impl Copies {
             }
             _ => true,
         };
+
         let has_attempts = self.count < policy.attempts_max;
         let pause = if elsewhere && has_attempts {
             Duration::ZERO

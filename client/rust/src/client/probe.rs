@@ -66,6 +66,8 @@ impl K2vClient {
                     .min(limits::POLL_SILENCE_MAX),
             };
             sleep(head_start.saturating_sub(since.elapsed())).await;
+
+            // Calls probe one at a time, so the endpoint may have answered another one meanwhile.
             let _guard = endpoints.probe.lock().await;
             if let Some(answer) = endpoints
                 .last_answer(chosen.index)
@@ -74,6 +76,7 @@ impl K2vClient {
                 since = answer;
                 continue;
             }
+
             if !endpoints.is_down_while_another_is_healthy(&chosen) {
                 // If no endpoint responds, the call keeps waiting at its endpoint.
                 let _ = self.probe_in_order(Some(chosen.index), call).await;
@@ -141,6 +144,7 @@ impl K2vClient {
             let Ok(Some((index, outcome))) = timeout(patience, asked.next()).await else {
                 continue;
             };
+
             silent.retain(|other| other.index != index);
             let is_last = silent.is_empty() && others.len() == 0;
             if outcome.is_ok() || is_last {

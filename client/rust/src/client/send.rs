@@ -61,6 +61,7 @@ impl K2vClient {
             held.saturating_add(limits::POLL_SLACK)
         });
         let timeout = timeout.saturating_add(call.upload_time());
+
         let mut attempts = Attempts {
             made: 0,
             elsewhere: false,
@@ -69,6 +70,7 @@ impl K2vClient {
         let mut may_be_applied = false;
         let started = Instant::now();
         let mut throttle = Throttle::of_call(policy);
+
         loop {
             let may_fail_over = attempts.made + 1 < policy.attempts_max;
             let (error, failure) = match self.endpoint_for(call).await {
@@ -91,6 +93,8 @@ impl K2vClient {
                     (error, failure)
                 }
             };
+
+            // A 429 that is waited out does not count as an attempt.
             let Err(error) = throttle.wait_out(error, started.elapsed()).await else {
                 continue;
             };
@@ -141,6 +145,7 @@ impl K2vClient {
             }
             self.until_silent(chosen, call).await;
         };
+
         let answer = if may_fail_over && call.safety.is_idempotent() && endpoints.are_several() {
             tokio::select! {
                 answer = exchange => answer,
@@ -149,6 +154,7 @@ impl K2vClient {
         } else {
             exchange.await
         };
+
         self.record_health(chosen, answer.as_ref().err());
         answer
     }
@@ -177,6 +183,7 @@ impl K2vClient {
         let (head, body) = within(after, self.open(http, chosen, call))
             .await?
             .into_parts();
+
         let record_activity = || {
             self.inner.endpoints.record_activity(&chosen);
             if call.safety != Safety::Read {
@@ -228,6 +235,7 @@ impl K2vClient {
         let request = self.signed_for(chosen.endpoint, call, self.now())?;
         let response = http.send(request).await;
         let response = response.map_err(|error| transport_error(chosen.endpoint, error))?;
+
         let bytes_max = match (response.status(), content_type(response.headers())) {
             (StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED, _)
             | (StatusCode::OK, Some(JSON | BYTES | EVENTS)) => {
@@ -237,6 +245,7 @@ impl K2vClient {
             (StatusCode::PRECONDITION_FAILED, _) => self.inner.response_bytes_max,
             _ => limits::ERROR_BODY_BYTES_MAX,
         };
+
         let (head, body) = response.into_parts();
         let body = match read_body(body, bytes_max, Duration::MAX, || {}).await {
             // Callers act on the list of failed items, and a repetition gets the same list.
@@ -246,6 +255,7 @@ impl K2vClient {
             // A proxy's error page may be of any length, or break off. The status is enough.
             body => body.unwrap_or_default(),
         };
+
         let remote = remote_error(head.status, &head.headers, &body);
         if !remote.is_foreign() {
             self.observe_node(chosen, &head.headers);
@@ -349,6 +359,7 @@ impl CallResponse {
         if values.is_empty() {
             return Err(InvalidResponse::NoValues);
         }
+
         let token = token_of(&self.headers).ok_or(InvalidResponse::NoToken)?;
         let seconds = self
             .headers
@@ -395,6 +406,7 @@ async fn read_body(
     if announced > bytes_max {
         return Err(too_large());
     }
+
     let mut whole = BytesMut::new();
     while let Some(frame) = within(silence_max, body.frame().map(Ok)).await? {
         let frame = frame.map_err(|error| Error::Disconnected(error.into(), None))?;
@@ -402,9 +414,11 @@ async fn read_body(
         let Ok(data) = frame.into_data() else {
             continue;
         };
+
         if data.len() > bytes_max - whole.len() {
             return Err(too_large());
         }
+        // A body of one chunk needs no copy.
         if whole.is_empty() && data.len() == announced {
             return Ok(data);
         }
@@ -434,6 +448,7 @@ fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteE
         server_time,
         region,
     } = serde_json::from_slice(if status.as_u16() < 400 { b"" } else { body }).unwrap_or_default();
+
     let is_unapplied = matches!(status.as_u16(), 300..=499 | 511)
         || headers.get(APPLIED).is_some_and(|applied| applied == "no");
     RemoteError {

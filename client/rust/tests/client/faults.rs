@@ -267,7 +267,7 @@ async fn a_closed_port_is_a_connect_error_and_nothing_was_applied() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_not_a_nodes_is_an_outage() {
+async fn an_answer_that_comes_from_no_node_counts_as_an_outage() {
     let server = Server::start().await;
     let bucket = bucket(&server, RepeatWrites::WithToken);
     for fault in [

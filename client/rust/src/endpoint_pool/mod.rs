@@ -1,8 +1,11 @@
 //! The servers of a client: one, or several nodes of one cluster.
 
+mod health;
+
 use crate::error::{Error, InvalidArgument};
-use crate::limits::{self, SURVEY_PAUSE_BASE, SURVEY_PAUSE_MAX};
+use crate::limits;
 use crate::setting::cleaned;
+use health::Health;
 use http::uri::Scheme;
 use http::{HeaderValue, Uri};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -158,6 +161,7 @@ impl Endpoint {
             Some(scheme) if *scheme == Scheme::HTTPS => true,
             Some(_) | None => return Err(InvalidArgument::Endpoint),
         };
+
         let authority = uri.authority().ok_or(InvalidArgument::Endpoint)?;
         if authority.as_str().contains('@') || uri.path() != "/" || uri.query().is_some() {
             return Err(InvalidArgument::EndpointPath);
@@ -166,6 +170,7 @@ impl Endpoint {
         if authority.host().is_empty() || (has_port && authority.port_u16().is_none()) {
             return Err(InvalidArgument::Endpoint);
         }
+
         let implied_port = if is_tls { 443 } else { 80 };
         let host = match authority.port_u16() {
             Some(port) if port != implied_port => format!("{}:{port}", authority.host()),
@@ -186,126 +191,6 @@ impl Endpoint {
         let separator = if query.is_empty() { "" } else { "?" };
         Uri::try_from(format!("{}{path}{separator}{query}", self.base))
             .map_err(InvalidArgument::Url)
-    }
-}
-
-// Endpoint selection: a core without a clock, driven by `endpoint_pool.rs` and `client/probe.rs`.
-//
-// Calls go to the nearest endpoint if it is healthy, and otherwise to the first healthy one. An
-// endpoint that has failed is down until it responds, or until the next *survey* has found the
-// nearest one that does.
-
-/// The health of each endpoint, in list order.
-#[derive(Debug)]
-struct Health {
-    endpoints: Vec<EndpointHealth>,
-    attempts: u64,
-    /// The winner of the last survey.
-    nearest: usize,
-    /// The surveys since the last failure. The pause between them doubles.
-    surveys: u32,
-    surveyed_at: Option<Instant>,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct EndpointHealth {
-    is_down: bool,
-    /// The number of the last attempt that it was chosen for.
-    last_attempt: u64,
-    last_answer: Option<Instant>,
-}
-
-impl Health {
-    /// All `count` endpoints count as healthy until they fail.
-    fn new(count: usize) -> Self {
-        let endpoints = vec![EndpointHealth::default(); count];
-        Self {
-            endpoints,
-            attempts: 0,
-            nearest: 0,
-            surveys: 0,
-            surveyed_at: None,
-        }
-    }
-
-    /// The endpoint for a call.
-    fn choose(&mut self) -> usize {
-        let chosen = self.preferred();
-        self.attempts += 1;
-        self.endpoints[chosen].last_attempt = self.attempts;
-        chosen
-    }
-
-    /// The others may be back too. They get no calls while the nearest one responds.
-    fn set_nearest(&mut self, index: usize) {
-        self.nearest = index;
-        self.endpoints
-            .iter_mut()
-            .for_each(|endpoint| endpoint.is_down = false);
-    }
-
-    /// The first survey is due a pause after the first call, so a short-lived client makes none.
-    fn is_survey_due(&mut self, now: Instant) -> bool {
-        let pause = (SURVEY_PAUSE_BASE * (1 << self.surveys.min(20))).min(SURVEY_PAUSE_MAX);
-        let is_due = *self.surveyed_at.get_or_insert(now) + pause <= now;
-        if is_due {
-            self.surveys = self.surveys.saturating_add(1);
-            self.surveyed_at = Some(now);
-        }
-        is_due
-    }
-
-    /// The nearest or the first healthy endpoint, or else the least recently used one.
-    fn preferred(&self) -> usize {
-        let healthy = [self.nearest]
-            .into_iter()
-            .chain(0..self.endpoints.len())
-            .find(|&index| self.is_healthy(index));
-        let other =
-            || (0..self.endpoints.len()).min_by_key(|&index| self.endpoints[index].last_attempt);
-        healthy.or_else(other).unwrap_or(0)
-    }
-
-    fn is_healthy(&self, index: usize) -> bool {
-        !self.endpoints[index].is_down
-    }
-
-    /// Whether any endpoint is not known to be down.
-    fn is_any_healthy(&self) -> bool {
-        self.endpoints.iter().any(|endpoint| !endpoint.is_down)
-    }
-
-    /// When something last arrived from the endpoint.
-    fn last_answer(&self, index: usize) -> Option<Instant> {
-        self.endpoints[index].last_answer
-    }
-
-    /// Records that bytes arrived from the endpoint. The response may still be a 503.
-    fn record_activity(&mut self, index: usize, now: Instant) {
-        self.endpoints[index].last_answer = Some(now);
-    }
-
-    /// Records that the endpoint responded, with success or a refusal.
-    fn answered(&mut self, index: usize, now: Instant) {
-        self.record_activity(index, now);
-        self.endpoints[index].is_down = false;
-    }
-
-    /// Records the timeout of a call that was sent at `since`. If the endpoint has responded to
-    /// other calls since then, only this call is slow and the endpoint stays healthy.
-    fn timed_out(&mut self, index: usize, since: Instant) {
-        if self.last_answer(index).is_none_or(|answer| answer < since) {
-            self.failed(index);
-        }
-    }
-
-    /// Records that the endpoint was unreachable, did not respond or could not serve. If calls went
-    /// to it, surveys become frequent again.
-    fn failed(&mut self, index: usize) {
-        if index == self.nearest {
-            self.surveys = 0;
-        }
-        self.endpoints[index].is_down = true;
     }
 }
 
@@ -397,53 +282,5 @@ mod tests {
         for text in ["http://h/path", "http://h/?query", "http://user:pw@h"] {
             check_refused(text, "scheme, host and port only");
         }
-    }
-
-    #[test]
-    fn the_nearest_endpoint_is_asked_and_else_the_first_healthy_one() {
-        let mut health = Health::new(3);
-        health.failed(0);
-        assert_eq!((health.choose(), health.choose()), (1, 1));
-        health.set_nearest(2);
-        assert_eq!(health.choose(), 2);
-        health.failed(2);
-        assert_eq!(health.choose(), 0);
-    }
-
-    #[test]
-    fn surveys_become_rarer_until_the_nearest_endpoint_fails() {
-        let mut health = Health::new(2);
-        let start = Instant::now();
-        let is_due = |second: &u32| {
-            health.failed(usize::from(*second != 100));
-            health.is_survey_due(start + SURVEY_PAUSE_BASE * *second)
-        };
-        assert_eq!(
-            Vec::from_iter((0..105).filter(is_due)),
-            [1, 3, 7, 15, 31, 61, 91, 100, 102]
-        );
-    }
-
-    #[test]
-    fn one_slow_call_does_not_mark_a_responsive_endpoint_as_down() {
-        let mut health = Health::new(2);
-        let [sent, answered, later] =
-            [0, 1, 2].map(|seconds| Instant::now() + SURVEY_PAUSE_BASE * seconds);
-        health.answered(0, answered);
-        health.timed_out(0, sent);
-        assert_eq!(health.choose(), 0);
-        health.timed_out(0, later);
-        assert_eq!(health.choose(), 1);
-    }
-
-    #[test]
-    fn if_all_are_down_calls_try_them_in_turn() {
-        let mut health = Health::new(3);
-        for index in [0, 1, 2, 0, 1, 2, 0] {
-            assert_eq!(health.choose(), index);
-            health.failed(index);
-        }
-        health.answered(2, Instant::now());
-        assert_eq!(health.choose(), 2);
     }
 }
