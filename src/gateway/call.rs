@@ -39,8 +39,8 @@ pub enum Access {
 }
 
 impl Call {
-    /// The permission that the call takes. That to read is enough for Revoke, and for a Transact
-    /// without writes.
+    /// The permission that the call takes. Permission to read is enough for Revoke, and for a
+    /// Transact without writes.
     pub(crate) fn access(self) -> Access {
         match self {
             Call::ReadItem

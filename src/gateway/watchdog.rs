@@ -64,6 +64,7 @@ impl Beats {
     /// one.
     pub fn watch_this_thread(&self, name: &'static str) {
         let _ = std::fs::write("/proc/thread-self/comm", name);
+
         let count = Arc::new(AtomicU64::new(0));
         let (part, mut pause) = {
             let mut registered = self.lock();
@@ -79,6 +80,7 @@ impl Beats {
             beats: self.clone(),
             part,
         };
+
         actix_rt::spawn(async move {
             let _registration = registration;
             loop {
@@ -149,6 +151,7 @@ async fn watch(
         startup_checks.tick().await;
     }
     notify(&[NotifyState::Ready, NotifyState::Status("serving")]).await;
+
     let Some(watchdog) = watchdog else { return };
     beats
         .lock()
@@ -159,6 +162,7 @@ async fn watch(
     let started = monotonic_now();
     let mut checks = interval(watchdog / CHECKS_PER_TIMEOUT);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         checks.tick().await;
         for effect in core.step(millis(started.elapsed()), &beats.counts()) {
@@ -218,6 +222,7 @@ impl WatchdogCore {
     fn step(&mut self, now_ms: u64, counts: &BTreeMap<WatchedThread, u64>) -> Vec<Effect> {
         self.seen.retain(|part, _| counts.contains_key(part));
         self.stuck.retain(|part| counts.contains_key(part));
+
         let mut effects = Vec::new();
         for (part, count) in counts {
             let (known, since_ms) = self.seen.entry(part.clone()).or_insert((*count, now_ms));
@@ -225,6 +230,7 @@ impl WatchdogCore {
                 *known = *count;
                 *since_ms = now_ms;
             }
+
             let still_ms = now_ms.saturating_sub(*since_ms);
             if still_ms <= self.stall_timeout_ms {
                 if self.stuck.remove(part) {
@@ -234,6 +240,7 @@ impl WatchdogCore {
                 effects.push(Effect::ReportStuck(part.clone(), still_ms));
             }
         }
+
         if self.stuck.is_empty() {
             effects.push(Effect::Ping);
         }

@@ -9,20 +9,21 @@
 //! lock.
 
 pub mod limits;
+mod waiters;
 
 use crate::edge::RequestHandle;
 use limits::{
     ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, CANDIDATES_MAX, CANDIDATES_PER_ACCOUNT_MAX,
-    DISPLACE_INTERVAL, ESTIMATES_MAX, PATIENCE, REQUESTS_BYTES_MAX, SHARE_TIMEOUT,
-    UNCOUNTED_BYTES_MAX,
+    DISPLACE_INTERVAL, PATIENCE, REQUESTS_BYTES_MAX, SHARE_TIMEOUT, UNCOUNTED_BYTES_MAX,
 };
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio::time::timeout;
-use troupe_base::account::{Account, FairQueue, LargerHolder, Ledger};
+use troupe_base::account::{Account, LargerHolder, Ledger};
 use troupe_base::clock::monotonic_now;
+use waiters::{EstimateTurn, Waiters};
 
 /// The account of all unauthenticated clients.
 pub(crate) const STRANGERS: Account = Account::of_key(*b"any stranger");
@@ -109,7 +110,7 @@ pub(crate) struct BudgetExhausted;
 pub struct Share {
     payer: Payer,
     amount: usize,
-    /// Of its entry.
+    /// The number in the key of its entry.
     number: u64,
     /// Held while the amount is an estimate.
     turn: Option<EstimateTurn>,
@@ -187,15 +188,18 @@ impl Budget {
         bytes: usize,
     ) -> Result<Share, BudgetExhausted> {
         let account = payer.account;
-        let bytes = bytes
-            .min(usize::try_from(self.lock().ledger.lone_share(account)).unwrap_or(usize::MAX));
+        let lone_share = self.lock().ledger.lone_share(account);
+        let bytes = bytes.min(usize::try_from(lone_share).unwrap_or(usize::MAX));
         let mut share = self.empty_share(payer);
+
         // Boxed, so that a request that needs no share does not carry the memory for it.
         let wait = Box::pin(async {
+            // A response does not overtake the waiting ones of its account.
             if !self.waiters.has_line(account) && share.open_estimate(bytes, Urgency::Patient).await
             {
                 return;
             }
+
             let line = self.waiters.join_line(account);
             let began = monotonic_now();
             // Waits until the earlier ones have left.
@@ -210,9 +214,11 @@ impl Budget {
             while !share.open_estimate(bytes, urgency()).await {
                 let _ = timeout(DISPLACE_INTERVAL, self.released.notified()).await;
             }
+
             // There may be room for another account too.
             self.released.notify_one();
         });
+
         timeout(SHARE_TIMEOUT, wait)
             .await
             .map_err(|_| BudgetExhausted)?;
@@ -230,37 +236,44 @@ impl Budget {
         let more = (amount - share.amount) as u64;
         loop {
             let mut state = self.lock();
-            if account == STRANGERS
-                && state.ledger.held(account).saturating_add(more) > self.anonymous_max as u64
-            {
+            let exceeds_anonymous_limit = account == STRANGERS
+                && state.ledger.held(account).saturating_add(more) > self.anonymous_max as u64;
+            if exceeds_anonymous_limit {
                 return false;
             }
             if state.ledger.fits(account, more) {
                 state.resize(share, amount);
                 return true;
             }
+
             if share.payer.request.is_none() {
                 return false;
             }
+            // `choose` takes the locks of connections, so the budget's lock is released first.
             let candidates = state.candidates(account);
             drop(state);
             let Some(displaced) = choose(candidates, more, urgency) else {
                 return false;
             };
+
+            // If a chosen share has changed meanwhile, the choice is made again.
             let mut state = self.lock();
-            // Otherwise one of them has changed meanwhile, and the choice is made again.
-            if displaced
+            let is_choice_current = displaced
                 .iter()
-                .all(|(key, _)| state.entries.contains_key(key))
-            {
-                displaced.iter().for_each(|(key, _)| state.remove(*key));
-                state.resize(share, amount);
-                drop(state);
-                displaced
-                    .iter()
-                    .for_each(|(_, request)| request.cut(monotonic_now()));
-                return true;
+                .all(|(key, _)| state.entries.contains_key(key));
+            if !is_choice_current {
+                continue;
             }
+
+            for (key, _) in &displaced {
+                state.remove(*key);
+            }
+            state.resize(share, amount);
+            drop(state);
+            for (_, request) in &displaced {
+                request.cut(monotonic_now());
+            }
+            return true;
         }
     }
 
@@ -280,10 +293,8 @@ fn choose(
     let mut chosen = Vec::new();
     let mut freed = 0;
     for (holder, key, request) in candidates {
-        if request
-            .activity(now)
-            .is_some_and(|activity| yields(activity, holder, amount, urgency))
-        {
+        let activity = request.activity(now);
+        if activity.is_some_and(|activity| yields(activity, holder, amount, urgency)) {
             freed += key.amount.0 as u64;
             chosen.push((key, request));
             if freed >= amount {
@@ -306,6 +317,7 @@ impl BudgetState {
             self.entries
                 .insert(share.key(), share.payer.request.clone());
         }
+
         debug_assert_eq!(
             self.entries.is_empty(),
             self.ledger.total() == 0,
@@ -336,6 +348,7 @@ impl BudgetState {
                 .take(CANDIDATES_PER_ACCOUNT_MAX)
                 .filter_map(move |(key, request)| Some((holder, *key, request.clone()?)))
         };
+
         self.ledger
             .larger_holders(asker)
             .flat_map(of_holder)
@@ -396,8 +409,9 @@ impl Share {
     async fn open_estimate(&mut self, bytes: usize, urgency: Urgency) -> bool {
         let budget = Arc::clone(&self.budget);
         let turn = budget.waiters.turn(self.payer.account).await;
-        self.turn = turn.filter(|_| budget.grow(self, bytes, urgency));
-        self.turn.is_some()
+        let is_open = turn.is_some() && budget.grow(self, bytes, urgency);
+        self.turn = if is_open { turn } else { None };
+        is_open
     }
 
     fn resize(&mut self, amount: usize) {
@@ -420,99 +434,6 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         self.resize(0);
-    }
-}
-
-#[cfg(test)]
-mod tests;
-
-// The responses that wait for a budget: for a turn to open an estimate, and for room.
-//
-// Each waiter is a request, so the connection limit bounds their number.
-
-#[derive(Debug, Default)]
-pub(super) struct Waiters(Mutex<WaitersState>);
-
-#[derive(Debug, Default)]
-struct WaitersState {
-    open_estimates: usize,
-    for_turn: FairQueue<oneshot::Sender<EstimateTurn>>,
-    /// The length and the front of each account's line. Only the front asks for room, so an account
-    /// that has none takes few turns.
-    for_room: BTreeMap<Account, (usize, Arc<tokio::sync::Mutex<()>>)>,
-}
-
-/// The right to have an estimate open. It passes to the next waiter on drop.
-#[derive(Debug)]
-pub(super) struct EstimateTurn(Arc<Waiters>);
-
-/// A place among the responses of one account that wait for room.
-struct PlaceInLine<'w> {
-    waiters: &'w Waiters,
-    account: Account,
-    front: Arc<tokio::sync::Mutex<()>>,
-}
-
-impl Waiters {
-    pub(super) async fn turn(self: &Arc<Waiters>, account: Account) -> Option<EstimateTurn> {
-        let granted = {
-            let mut state = self.lock();
-            if state.open_estimates < ESTIMATES_MAX {
-                state.open_estimates += 1;
-                return Some(EstimateTurn(Arc::clone(self)));
-            }
-            let (sender, granted) = oneshot::channel();
-            state.for_turn.push(Some(account), sender);
-            granted
-        };
-        granted.await.ok()
-    }
-
-    fn has_line(&self, account: Account) -> bool {
-        self.lock().for_room.contains_key(&account)
-    }
-
-    fn join_line(&self, account: Account) -> PlaceInLine<'_> {
-        let mut state = self.lock();
-        let (length, front) = state.for_room.entry(account).or_default();
-        *length += 1;
-        PlaceInLine {
-            waiters: self,
-            account,
-            front: Arc::clone(front),
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WaitersState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for PlaceInLine<'_> {
-    fn drop(&mut self) {
-        let mut state = self.waiters.lock();
-        match state.for_room.get_mut(&self.account) {
-            Some((length @ 2.., _)) => *length -= 1,
-            Some(_) | None => _ = state.for_room.remove(&self.account),
-        }
-    }
-}
-
-impl Drop for EstimateTurn {
-    fn drop(&mut self) {
-        let mut state = self.0.lock();
-        let next =
-            std::iter::from_fn(|| state.for_turn.pop()).find(|(_, waiter)| !waiter.is_closed());
-        debug_assert!(
-            next.is_none() || state.open_estimates == ESTIMATES_MAX,
-            "none waits beside a free turn"
-        );
-        state.open_estimates -= usize::from(next.is_none());
-        // If the waiter has just gone, its turn is dropped here, which takes the lock again.
-        drop(state);
-        if let Some((_, waiter)) = next {
-            let _ = waiter.send(EstimateTurn(Arc::clone(&self.0)));
-        }
     }
 }
 
@@ -554,3 +475,6 @@ fn yields(activity: RequestActivity, holder: LargerHolder, amount: u64, urgency:
         RequestActivity::Writing => false,
     }
 }
+
+#[cfg(test)]
+mod tests;

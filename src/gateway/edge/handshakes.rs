@@ -8,7 +8,8 @@ use super::connection::ConnectionCore;
 use super::limits::{
     HANDSHAKE_BURST, HANDSHAKE_QUEUES, HANDSHAKE_TIME_DIVISOR, WORKERS_PER_HANDSHAKE_THREAD,
 };
-use super::link::{ClientLink, ClientNetwork};
+use super::link::ClientLink;
+use super::shedding::ClientNetwork;
 use super::tls::Certificate;
 use std::future::poll_fn;
 use std::hash::{BuildHasher, RandomState};

@@ -71,6 +71,7 @@ where
         .handshake::<_, Bytes>(stream)
         .await
         .map_err(io::Error::other)?;
+
     let mut exchanges = FuturesUnordered::new();
     let mut is_leaving = false;
     let mut stopped = pin!(services.stopping.notified());
@@ -107,6 +108,7 @@ where
                 false
             }
         };
+
         if asks_to_leave && !is_leaving {
             // Requests in flight are still served. The client sends its next request on another
             // connection.
@@ -171,8 +173,9 @@ where
     };
     in_progress.watch_request(&mut request);
     let is_head = request.method() == Method::HEAD;
-    let has_to_wait = request.headers().contains_key(EXPECT);
-    let refusal = if has_to_wait {
+
+    let expects_continue = request.headers().contains_key(EXPECT);
+    let refusal = if expects_continue {
         (services.check_expect)(&request).err()
     } else {
         None
@@ -180,7 +183,7 @@ where
     let answer = match refusal {
         Some(refusal) => refusal,
         None => {
-            if has_to_wait {
+            if expects_continue {
                 let mut continue_response = http::Response::new(());
                 *continue_response.status_mut() = http::StatusCode::CONTINUE;
                 // If the client is gone, reading the body fails.
@@ -193,7 +196,10 @@ where
             }
         }
     };
+
     let asks_to_leave = !answer.keep_alive();
+    // A client without credentials cannot hold its slot by refusing to read an error or a probe's
+    // response.
     let delivery = match in_progress.account() {
         _ if is_head => Delivery::HeadOnly,
         Some(PROBES) => Delivery::BodyIfItFits,
@@ -216,22 +222,26 @@ fn to_http1_request(request: http::Request<RecvStream>) -> Option<Request> {
         let body: BoxedPayloadStream = Box::pin(StreamBody(body));
         Payload::from(body)
     };
+
     let mut request = Request::with_payload(payload);
-    let taken = request.head_mut();
-    taken.method = Method::from_bytes(head.method.as_str().as_bytes()).ok()?;
-    taken.uri = Uri::try_from(head.uri.path_and_query().map_or("/", |path| path.as_str())).ok()?;
-    taken.version = Version::HTTP_2;
+    let converted = request.head_mut();
+    converted.method = Method::from_bytes(head.method.as_str().as_bytes()).ok()?;
+    converted.uri =
+        Uri::try_from(head.uri.path_and_query().map_or("/", |path| path.as_str())).ok()?;
+    converted.version = Version::HTTP_2;
+
     for (name, value) in &head.headers {
         let name = HeaderName::from_bytes(name.as_str().as_bytes()).ok()?;
-        taken
+        converted
             .headers
             .append(name, HeaderValue::from_bytes(value.as_bytes()).ok()?);
     }
     if let Some(authority) = head.uri.authority() {
-        taken
+        converted
             .headers
             .insert(HOST, HeaderValue::from_str(authority.as_str()).ok()?);
     }
+
     Some(request)
 }
 
@@ -248,8 +258,8 @@ impl futures_util::Stream for StreamBody {
             None => None,
             Some(Err(error)) => Some(Err(broken(error))),
             Some(Ok(chunk)) => {
-                let taken = body.flow_control().release_capacity(chunk.len());
-                Some(taken.map(|()| chunk).map_err(broken))
+                let released = body.flow_control().release_capacity(chunk.len());
+                Some(released.map(|()| chunk).map_err(broken))
             }
         })
     }
@@ -312,6 +322,7 @@ async fn send(
     if is_over {
         return Ok(());
     }
+
     let mut body = pin!(body);
     while let Some(piece) = poll_fn(|context| body.as_mut().poll_next(context)).await {
         let sent = match piece {
@@ -329,6 +340,7 @@ async fn send(
             return Err(error);
         }
     }
+
     stream
         .send_data(Bytes::new(), true)
         .map_err(io::Error::other)
@@ -360,6 +372,7 @@ async fn send_piece(
             }
             room => room,
         };
+
         let length = room.min(piece.len()).min(PIECE_BYTES_MAX);
         outgoing.reserve(length).await;
         // Copy the piece, so that a slow client does not keep the whole response in memory.

@@ -1,17 +1,17 @@
 //! One connection, shared between its stream, its requests and the registry.
 
 use super::capacity::{Capacity, PROBES, Purpose, ShareUsedUp, Slot};
-use super::connection::{CloseReason, ConnectionCore, HeadProgress};
+use super::connection::{CloseReason, ConnectionCore};
 use super::limits::{
     ANSWER_BYTES_PER_S_MIN, ANSWER_CREDIT_BYTES_MAX, ANSWER_GRACE_S, PROGRESS_BYTES_PER_S_MIN,
     REVOKED_SWEEPS_MAX, STALLED_AFTER, SWEEP_INTERVAL,
 };
+use super::shedding::{Candidate, ClientNetwork, Holder};
 use crate::budget::{RequestActivity, Share};
 use futures_util::future::AbortHandle;
 use smallvec::{SmallVec, smallvec};
-use std::cmp::Reverse;
 use std::fmt::Debug;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
@@ -203,9 +203,11 @@ impl ClientLink {
         let Some(at) = state.position(number) else {
             return;
         };
+        // A probe needs no credentials, so its connection stays unauthenticated.
         state.account = state.requests[at]
             .account()
             .filter(|account| *account != PROBES);
+
         if state.connection.is_multiplexed() {
             state.remove_stream(at, now);
         } else {
@@ -289,28 +291,34 @@ impl ClientLink {
             // once.
             return self.close(state);
         }
+
         let waits = |request: &OpenRequest| request.progress.lag(now).is_some();
         let is_waiting = state
             .requests
             .iter()
             .any(|request| request.is_answered && waits(request));
         let is_slow = state.pace.sweep(is_waiting);
+
         let mut ended = Vec::new();
         for request in state.requests.iter_mut().filter(|request| waits(request)) {
             let credential = request
                 .claim
                 .as_ref()
                 .and_then(|claim| claim.credential.clone());
-            request.revoked_sweeps +=
-                u8::from(credential.is_some_and(|credential| !is_valid(credential)));
+            if credential.is_some_and(|credential| !is_valid(credential)) {
+                request.revoked_sweeps += 1;
+            }
             if (is_slow && request.is_answered) || request.revoked_sweeps >= REVOKED_SWEEPS_MAX {
                 ended.push(request.number);
             }
         }
+
+        // `cut` takes the lock again.
         drop(state);
         ended.into_iter().for_each(|number| self.cut(number, now));
     }
 
+    /// Resets a request's stream, or closes the connection if it has no other request.
     fn free(
         &self,
         mut state: MutexGuard<'_, LinkInner>,
@@ -380,16 +388,21 @@ impl LinkInner {
         if self.connection.close_reason().is_some() {
             return None;
         }
+
         let (account, lag) = match number {
             None => (self.account, self.connection.waited(now)?),
             Some(number) => {
                 let request = &self.requests[self.position(number)?];
                 let lag = request.progress.lag(now).unwrap_or_default();
                 // An unauthenticated request changes nothing, so it can be dropped at any moment.
-                (request.claim.is_none() || lag >= STALLED_AFTER)
-                    .then_some((request.account(), lag))?
+                let may_be_shed = request.claim.is_none() || lag >= STALLED_AFTER;
+                if !may_be_shed {
+                    return None;
+                }
+                (request.account(), lag)
             }
         };
+
         let holder = account.map_or(
             Holder::Stranger(source, self.connection.head()),
             Holder::Account,
@@ -462,120 +475,9 @@ impl AnswerPace {
     }
 }
 
-// The order in which a full listener reclaims slots.
-//
-// 1. Unauthenticated slots, as far as together they exceed their share.
-// 2. Idle connections and stalled requests of keys and tokens.
-// 3. The remaining unauthenticated slots. A client is unauthenticated until its first request is
-//    verified.
-//
-// In each step, the holder with the most candidates loses first, within a key the account with the
-// most, and it loses the slot that lags most. The connections of an address are grouped like
-// accounts, by how much of a head they have sent. So a flood of one kind spares a probe from the
-// same address.
-
-/// Where a client connects from: an IPv4 address, or an IPv6 /64 network, of which one machine can
-/// use every address. The default stands for a Unix socket.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClientNetwork(Option<IpAddr>);
-
-impl ClientNetwork {
-    pub fn of(ip: IpAddr) -> ClientNetwork {
-        ClientNetwork(Some(match ip.to_canonical() {
-            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
-            ip @ IpAddr::V4(_) => ip,
-        }))
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Holder {
-    Stranger(ClientNetwork, HeadProgress),
-    Account(Account),
-}
-
-/// A slot that may be reclaimed.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Candidate {
-    pub(super) holder: Holder,
-    lag: Duration,
-    pub(super) is_in_handshake: bool,
-}
-
-/// The indexes of `candidates` in the order in which they are shed. `random` returns numbers from 0
-/// to 1.
-pub(super) fn order(
-    candidates: &[Candidate],
-    unauthenticated_share: usize,
-    mut random: impl FnMut() -> f64,
-) -> Vec<usize> {
-    // Ordered by age, the handshake of the most distant client would always lose. So handshakes get
-    // random lags, all below those of the older half of the unauthenticated slots.
-    let mut lags: Vec<Duration> = candidates
-        .iter()
-        .filter(|one| one.is_unauthenticated())
-        .map(|one| one.lag)
-        .collect();
-    lags.sort_unstable();
-    let median = lags.get(lags.len() / 2).copied().unwrap_or_default();
-    let mut lag_of = |one: &Candidate| {
-        if one.is_in_handshake {
-            median.mul_f64(random())
-        } else {
-            one.lag
-        }
-    };
-    let all = candidates
-        .iter()
-        .enumerate()
-        .map(|(at, one)| (lag_of(one), at));
-    let in_account = rank(all, |(_, at)| candidates[*at].holder);
-    let mut in_key = rank(in_account, |(_, (_, at))| candidates[*at].holder.key());
-    in_key.sort_unstable_by_key(|(rank, (_, (lag, at)))| (Reverse((*rank, *lag)), *at));
-    let (strangers, parties): (Vec<usize>, Vec<usize>) = in_key
-        .into_iter()
-        .map(|(_, (_, (_, at)))| at)
-        .partition(|at| candidates[*at].is_unauthenticated());
-    let (excess, within_share) =
-        strangers.split_at(strangers.len().saturating_sub(unauthenticated_share));
-    [excess, &parties, within_share].concat()
-}
-
-/// Numbers the slots of each holder in ascending order.
-fn rank<T: Ord + Copy>(
-    slots: impl IntoIterator<Item = T>,
-    holder: impl Fn(&T) -> Holder,
-) -> Vec<(usize, T)> {
-    let mut all: Vec<_> = slots
-        .into_iter()
-        .map(|slot| (holder(&slot), slot))
-        .collect();
-    all.sort_unstable();
-    let by_holder = all.chunk_by(|(one, _), (other, _)| one == other);
-    by_holder
-        .flat_map(|slots| slots.iter().map(|(_, slot)| *slot).enumerate())
-        .collect()
-}
-
-impl Holder {
-    fn key(self) -> Holder {
-        match self {
-            Holder::Account(account) => Holder::Account(account.key()),
-            Holder::Stranger(source, _) => Holder::Stranger(source, HeadProgress::Nothing),
-        }
-    }
-}
-
-impl Candidate {
-    fn is_unauthenticated(&self) -> bool {
-        matches!(self.holder, Holder::Stranger(..))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
 
     /// The lag in milliseconds of a client that moves each of `pieces` after a second.
     fn lag_ms(pieces: &[usize]) -> u128 {
@@ -613,70 +515,5 @@ mod tests {
         assert_eq!(lag_ms(&[64 << 10; 3]), 0);
         assert_eq!(lag_ms(&[64 << 20, 1, 1, 1]), 2999);
         assert_eq!(lag_ms(&[1, 1, 1, 1 << 20]), 0);
-    }
-
-    fn unauthenticated(ip: &str, lag_s: u64) -> Candidate {
-        let holder = Holder::Stranger(
-            ClientNetwork::of(ip.parse().unwrap()),
-            HeadProgress::Nothing,
-        );
-        Candidate {
-            holder,
-            lag: Duration::from_secs(lag_s),
-            is_in_handshake: false,
-        }
-    }
-
-    #[test]
-    fn unauthenticated_clients_lose_their_excess_and_then_the_account_with_most_slots_loses() {
-        let of = |account, lag_s| Candidate {
-            holder: Holder::Account(account),
-            ..unauthenticated("::", lag_s)
-        };
-        let [small, large] = [1, 2].map(|number| Account::of_key([number; 12]));
-        let parties = [of(small, 60), of(large, 5), of(large, 6)];
-        let strangers = [1, 2, 3].map(|lag_s| unauthenticated("::", lag_s));
-        assert_eq!(
-            order(&[parties, strangers].concat(), 1, rand::random),
-            [5, 4, 2, 0, 1, 3]
-        );
-        let [ann, eve] = ["ann", "eve"].map(|prefix| large.user("bucket", prefix));
-        assert_eq!(
-            order(&[of(ann, 60), of(eve, 5), of(eve, 6)], 1, rand::random),
-            [2, 0, 1]
-        );
-    }
-
-    #[test]
-    fn a_flood_displaces_its_own_network_first() {
-        let all = [
-            unauthenticated("10.0.0.1", 9),
-            unauthenticated("fd00::1", 3),
-            unauthenticated("fd00::2", 2),
-            unauthenticated("fd00::3", 1),
-        ];
-        assert_eq!(order(&all, 0, rand::random), [1, 2, 0, 3]);
-    }
-
-    #[test]
-    fn an_old_silent_connection_is_shed_or_else_a_random_handshake() {
-        let silent = |lag_s| unauthenticated("::", lag_s);
-        let handshake = |lag_s| Candidate {
-            is_in_handshake: true,
-            ..silent(lag_s)
-        };
-        let first = |all: &[Candidate]| {
-            (0..200)
-                .map(|_| order(all, 0, rand::random)[0])
-                .collect::<BTreeSet<_>>()
-        };
-        assert_eq!(
-            first(&[handshake(9), silent(3), silent(2), handshake(1)]),
-            [1].into()
-        );
-        assert_eq!(
-            first(&[handshake(9), handshake(2), handshake(1), silent(0)]),
-            [0, 1, 2].into()
-        );
     }
 }

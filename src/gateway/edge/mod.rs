@@ -17,8 +17,8 @@
 //!
 //! A request is unauthenticated until the application has verified it and calls [`claim()`]. From
 //! then on it counts in its account's share of the `capacity`. A full listener reclaims slots
-//! according to their progress, in the order that `link` defines. TLS `handshakes` have their own
-//! threads.
+//! according to their progress, in the order that `shedding` defines. TLS `handshakes` have their
+//! own threads.
 
 mod bound_socket;
 mod capacity;
@@ -31,6 +31,7 @@ mod link;
 mod registry;
 mod request;
 mod server;
+mod shedding;
 mod stream;
 mod tls;
 
@@ -41,11 +42,11 @@ pub use capacity::{
 };
 pub(crate) use claim::RequestHandle;
 pub use connection::HeadProgress;
-pub use link::ClientNetwork;
 pub(crate) use link::Credential;
 pub use registry::Registry;
 pub(crate) use request::handle;
 pub use request::{claim, client_address};
 pub use server::{Listener, NOT_APPLIED, requests, serve};
+pub use shedding::ClientNetwork;
 pub use stream::Stream;
 pub use tls::{Certificate, CertificateError};

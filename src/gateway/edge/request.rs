@@ -129,15 +129,16 @@ impl InProgress {
     /// closes the connection if the start of the next head cannot be found.
     pub(super) fn answer(self, mut response: Response<BoxBody>) -> Response<ResponseBody> {
         let is_last = self.is_last || !response.keep_alive();
-        if self
-            .reporter
+        let reporter = &self.reporter;
+        let closes = reporter
             .link
-            .answer(self.reporter.number, is_last, Instant::now())
-        {
+            .answer(reporter.number, is_last, Instant::now());
+        if closes {
             response
                 .head_mut()
                 .set_connection_type(ConnectionType::Close);
         }
+
         response.map_body(|_, body| {
             let is_one_piece =
                 matches!(body.size(), BodySize::Sized(bytes) if bytes <= PIECE_BYTES_MAX as u64);
@@ -192,6 +193,7 @@ impl Stream for WatchedBody {
             body.is_read = true;
             return Poll::Ready(None);
         }
+
         let next = Pin::new(&mut body.payload).poll_next(context);
         match &next {
             Poll::Ready(Some(Ok(chunk))) => {
@@ -224,7 +226,7 @@ impl Drop for WatchedBody {
 /// A response body that is sent in pieces and reports its progress.
 pub(super) struct ResponseBody {
     body: BoxBody,
-    /// If so, it waits for the client until it ends, and has no progress to report.
+    /// A body of one piece waits for the client until it ends, and has no progress to report.
     is_one_piece: bool,
     /// The remainder of a long piece.
     rest: Bytes,

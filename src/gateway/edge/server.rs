@@ -114,6 +114,7 @@ where
         registry: Registry::start(capacity, control),
         beats,
     };
+
     match bound {
         BoundSocket::Tcp(listeners) => {
             let handshakes = certificate
@@ -135,14 +136,14 @@ where
                     Some(handshakes) => server.listen(name, listener, move || {
                         let registry = Arc::clone(&admission.registry);
                         let handshakes = Arc::clone(&handshakes);
-                        let either = https(
+                        let secured = https(
                             app.clone(),
                             check_expect.clone(),
                             stopping.clone(),
                             registry,
                             handshakes,
                         );
-                        admission.clone().service(prepare).and_then(either)
+                        admission.clone().service(prepare).and_then(secured)
                     })?,
                 };
             }
@@ -158,6 +159,7 @@ where
             })?;
         }
     }
+
     Ok(server.run())
 }
 
@@ -234,6 +236,7 @@ where
 {
     let http1 = http(app(), check_expect.clone(), stopping.clone());
     let requests = requests(app());
+
     fn_factory(move || {
         let http1 = http1.new_service(());
         let app = requests.new_service(());
@@ -252,14 +255,15 @@ where
                 stopping,
                 registry,
             });
+
             Ok(fn_service(
                 move |(tcp, link): (TcpStream, Arc<ClientLink>)| {
                     let handshakes = Arc::clone(&handshakes);
                     let http1 = Rc::clone(&http1);
                     let services = Rc::clone(&services);
                     async move {
-                        // Boxed, or the connection's task would reserve memory for both for its
-                        // whole lifetime.
+                        // Boxed, or the connection's task would reserve memory for the handshake
+                        // and the TLS state for its whole lifetime.
                         let tls = Box::new(Box::pin(handshakes.secure(tcp, &link)).await?);
                         let is_http2 = tls.get_ref().1.alpn_protocol() == Some(HTTP2);
                         let stream = Stream::new(tls, link, services.stopping.clone());
@@ -327,6 +331,7 @@ where
             Ok::<_, Response<BoxBody>>(in_progress.answer(response.into()))
         }
     });
+
     HttpService::build()
         .graceful_shutdown_signal(move || {
             let stopping = stopping.clone();
@@ -392,8 +397,8 @@ fn prepare(stream: &TcpStream) -> (Option<IpAddr>, HeadProgress) {
     )
 }
 
-/// A busy worker admits hundreds of connections before it reads one, so the registry cannot wait
-/// for that.
+/// How much of a head has arrived. A busy worker admits hundreds of connections before it reads
+/// one, so the registry cannot wait for the first read.
 fn peek(stream: &TcpStream) -> HeadProgress {
     let mut bytes = [0; PEEK_BYTES];
     // Tokio's own socket is not ready before the worker has polled for events.
@@ -492,15 +497,17 @@ fn valid_traceparent(text: &str) -> Option<&str> {
             .next()
             .filter(|field| field.len() == digits && is_hex(field))
     };
+
     let version = next(2)?;
     let trace = next(32)?;
     let parent = next(16)?;
     let _flags = next(2)?;
-    let are_set = [trace, parent]
+
+    let are_ids_nonzero = [trace, parent]
         .iter()
         .all(|id| id.bytes().any(|digit| digit != b'0'));
     let ends_well = rest.is_empty() || (version != "00" && rest.starts_with('-'));
-    (version != "ff" && are_set && ends_well).then_some(known)
+    (version != "ff" && are_ids_nonzero && ends_well).then_some(known)
 }
 
 /// A streamed body. The connection polls it after the application's call has returned.

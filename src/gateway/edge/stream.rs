@@ -205,6 +205,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
             )
         });
         stream.end_if(cut, context)?;
+
+        // A client that does not read its responses gets no further request parsed.
         if stream.is_write_pending.get() {
             stream.is_read_paused = true;
             return stream.wait(context);
@@ -212,6 +214,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
         if is_ahead {
             return stream.read_ahead(context);
         }
+
+        // A head is too long only if the parser has processed all that it was given.
         if head_room == 0 && stream.passed == 0 {
             stream.refuse_head(context);
         }
@@ -223,6 +227,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
         if stream.heads >= HEADS_AT_ONCE_MAX || bytes_max == 0 {
             return stream.pause(context);
         }
+
         let filled = buffer.filled().len();
         let read = stream.take(context, buffer, bytes_max);
         if read.is_pending() {
@@ -234,6 +239,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
             stream.keep_what_follows(filled, buffer);
             stream.passed += buffer.filled().len() - filled;
         }
+
         let bytes = buffer.filled().len() - filled;
         if bytes > 0 {
             let ahead_bytes = stream.ahead.len();
@@ -242,6 +248,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
                 connection.read(bytes, Instant::now);
             });
             if stream.is_refused {
+                // The rest of a refused head is discarded.
                 buffer.set_filled(filled);
                 return stream.pause(context);
             }

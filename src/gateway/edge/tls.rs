@@ -120,6 +120,7 @@ fn server_config(
         .iter()
         .try_for_each(|certificate| check_dates(&files.cert, certificate));
     let expires = chain.iter().filter_map(expiry_of).min();
+
     let text = Secret::read_file(&files.key, files.is_open_key_allowed).map_err(|source| {
         CertificateError::KeyFile {
             path: files.key.clone(),
@@ -132,6 +133,7 @@ fn server_config(
             source,
         }
     })?;
+
     let pair = |source| CertificateError::Pair {
         files: files.clone(),
         source,

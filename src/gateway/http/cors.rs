@@ -37,6 +37,7 @@ pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpR
         .split(',')
         .map(str::trim)
         .filter(|name| !name.is_empty());
+
     let rule = rules
         .iter()
         .find(|rule| {
@@ -62,6 +63,7 @@ pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpR
     if let Some(seconds) = rule.max_age_seconds {
         push(headers, ACCESS_CONTROL_MAX_AGE, &seconds.to_string());
     }
+
     headers.append(
         VARY,
         HeaderValue::from_static("Access-Control-Request-Headers"),

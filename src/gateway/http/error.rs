@@ -371,7 +371,7 @@ impl ApiError {
         is_not_applied && self.status() == StatusCode::SERVICE_UNAVAILABLE
     }
 
-    /// What only the log may know of it.
+    /// The cause that is logged, but hidden from the client.
     fn inner_cause(&self) -> Option<String> {
         if let ApiError::Read(ReadError::Store(error)) = self {
             return Some(error.to_string());
@@ -382,7 +382,7 @@ impl ApiError {
         None
     }
 
-    /// Notes what only the log may know of it, if there is such a thing.
+    /// Logs the cause that is hidden from the client, if there is one.
     pub fn log(&self, event: &str) {
         if let Some(cause) = self.inner_cause() {
             log::error!("{event}: {self}: {cause}");
@@ -393,6 +393,7 @@ impl ApiError {
     pub(crate) fn response(&self, region: &str, raw_path: &str) -> HttpResponse {
         self.log("a request failed");
         let (status, code) = self.status_and_code();
+
         let mut body = Vec::with_capacity(256);
         body.extend_from_slice(br#"{"code":"#);
         push_string(&mut body, code);
@@ -410,6 +411,7 @@ impl ApiError {
             body.extend_from_slice(br#","failed":"#);
             body.extend_from_slice(failed);
         }
+        // The client can correct its clock by this time.
         if matches!(
             self,
             ApiError::Signature(SigV4Error::TimeTooSkewed { .. } | SigV4Error::Expired)
@@ -418,6 +420,7 @@ impl ApiError {
             push_number(&mut body, cluster_now().0 / 1000);
         }
         body.push(b'}');
+
         let mut response = HttpResponse::build(status);
         if let ApiError::NoSuchKey(version) | ApiError::PreconditionFailed(version) = self {
             response = version.response(status);

@@ -31,7 +31,7 @@ use super::sigv4::{
     VerifierConfig, authenticate, claimed_date_s, diagnose,
 };
 use super::throttle::{self, MeteredBody};
-use super::{cors, preconditions, words};
+use super::{cors, item_limits, preconditions, words};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, Payer, Share};
 use crate::call::{Access, Call};
@@ -56,11 +56,8 @@ use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::cluster_time::{cluster_now, cluster_time};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
-use troupe_base::limits::{
-    CLOCK_OFF_MS, CONDITIONAL_ITEMS_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX,
-};
+use troupe_base::limits::{CLOCK_OFF_MS, CONDITIONAL_ITEMS_MAX, SORT_KEY_BYTES_MAX};
 use troupe_base::request_context::set_current_account;
-use troupe_config::Config;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 
 /// A request's value comes back in the response, so that a client can tell whether the response is
@@ -106,7 +103,7 @@ struct Trail {
 }
 
 impl Trail {
-    /// Follows what a call has found in its body.
+    /// Adopts the permission and the purpose that a call has found in its body.
     fn revise(&mut self, outcome: Outcome) -> Result<Outcome, ApiError> {
         if let Outcome::Revised { grant, is_poll, .. } = &outcome {
             self.grant = Some(grant.clone());
@@ -118,6 +115,22 @@ impl Trail {
         }
         Ok(outcome)
     }
+
+    /// What the log and the metrics record of the request.
+    fn info(&self, method: &Method) -> RequestInfo<'_> {
+        let call = match self.call {
+            Some(call) => CallKind::Call(call),
+            None if method == Method::OPTIONS => CallKind::Options,
+            None => CallKind::Unknown,
+        };
+        RequestInfo {
+            call,
+            is_poll: self.is_poll,
+            requester: self.requester.as_ref(),
+            bucket: self.grant.as_ref().map(Grant::bucket),
+            partition: self.first_partition.get(),
+        }
+    }
 }
 
 impl Gateway {
@@ -126,16 +139,20 @@ impl Gateway {
         let started = monotonic_now();
         let _in_flight = self.log.metrics.begin();
         let mut trail = Trail::default();
+
         let begun = {
             let payload = std::mem::replace(request.parts_mut().1, Payload::None);
             let mut body = UnreadBody::new(payload, request.headers(), &self.service.requests);
             let begun = self.begin(request.request(), &mut body, &mut trail).await;
             if let Err(ApiError::SlowDown(_)) = begun {
+                // This slows a client that ignores `Retry-After`.
                 Box::pin(tokio::time::sleep(THROTTLE_PAUSE_MIN)).await;
             }
             body.drain().await;
             begun
         };
+
+        // Taken now, because the headers are dropped before the call waits.
         let origin = request.headers().get(ORIGIN).cloned();
         let echo = echo_of(request.headers());
         let outcome = match begun {
@@ -149,6 +166,8 @@ impl Gateway {
                     // one would hold.
                     *request.headers_mut() = HeaderMap::new();
                 }
+
+                // Longer calls share the worker's time fairly with other accounts.
                 let is_short = matches!(
                     trail.call,
                     Some(Call::ReadItem | Call::InsertItem | Call::DeleteItem)
@@ -165,57 +184,35 @@ impl Gateway {
             }
             Err(error) => Err(error),
         };
+        let requester = trail.requester.as_ref();
         let mut response = outcome.unwrap_or_else(|error| {
-            self.refuse(
-                &RequestHead::of(request.request()),
-                trail.requester.as_ref(),
-                &error,
-            )
+            self.refuse(&RequestHead::of(request.request()), requester, &error)
         });
+
         if let Some(origin) = origin.as_ref().and_then(|origin| origin.to_str().ok())
             && request.method() != Method::OPTIONS
         {
-            self.decorate(
-                request.request(),
-                trail.requester.as_ref(),
-                origin,
-                &mut response,
-            );
+            self.decorate(request.request(), requester, origin, &mut response);
         }
         correct_date(&mut response);
         if let Some(echo) = echo {
             response.headers_mut().insert(ECHO_HEADER, echo);
         }
-        if let Some(grant) = trail
-            .grant
-            .as_ref()
-            .filter(|_| request.method() != Method::HEAD)
+
+        if let Some(grant) = &trail.grant
+            && request.method() != Method::HEAD
         {
-            response = throttle::send(
-                &self.rates,
-                grant,
-                &self.service.control,
-                trail.body_bytes,
-                response,
-            );
+            let control = &self.service.control;
+            response = throttle::send(&self.rates, grant, control, trail.body_bytes, response);
         }
-        if let Some(share) = trail.share {
+        if let Some(share) = trail.share.take() {
             response = hold(response, share);
         }
-        let call = match trail.call {
-            Some(call) => CallKind::Call(call),
-            None if request.method() == Method::OPTIONS => CallKind::Options,
-            None => CallKind::Unknown,
-        };
-        let asked = RequestInfo {
-            call,
-            is_poll: trail.is_poll,
-            requester: trail.requester.as_ref(),
-            bucket: trail.grant.as_ref().map(Grant::bucket),
-            partition: trail.first_partition.get(),
-        };
+
+        let asked = trail.info(request.method());
         self.log
             .answered(&asked, response.status().as_u16(), started.elapsed());
+
         if self.leaving.has_begun() {
             response
                 .head_mut()
@@ -224,7 +221,8 @@ impl Gateway {
         response
     }
 
-    /// Authenticates, authorises, reads the body and starts the call.
+    /// Authenticates, authorises, reads the body and starts the call. The control snapshot is
+    /// dropped before each wait for the client or for revocations, and taken anew after it.
     async fn begin(
         &self,
         request: &HttpRequest,
@@ -234,12 +232,14 @@ impl Gateway {
         if let Some(answer) = self.serve_unsigned(request) {
             return answer.map(Outcome::Now);
         }
+
         let mut control = self.serving_snapshot()?;
         let head = RequestHead::of(request);
         // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with
         // it.
         let routed = Routed::parse(&head);
         trail.call = routed.as_ref().ok().map(|routed| routed.call);
+
         let (signed, early_body) = match self.authenticate(&head, &control)? {
             Authentication::Proven(signed) => (signed, None),
             Authentication::Unproven(unproven) => {
@@ -251,6 +251,7 @@ impl Gateway {
                 (signed, Some(body))
             }
         };
+
         let requester = trail
             .requester
             .insert(identify(&signed, &control)?.of_request(edge::handle(request)));
@@ -259,6 +260,7 @@ impl Gateway {
             requester.fetch_revocations(&self.service.replicas).await;
             control = self.serving_snapshot()?;
         }
+
         let is_body_open = signed.url_expires_s.is_some()
             && signed.payload == PayloadCheck::Unsigned
             && early_body.is_none();
@@ -272,6 +274,7 @@ impl Gateway {
             throttle::usage(&grant, routed.call, length),
         )?;
         grant.claim(routed.purpose())?;
+
         let (body, mut share) = match early_body {
             Some(Body { bytes, mut share }) => {
                 share
@@ -287,10 +290,12 @@ impl Gateway {
                     process(&bytes, move |body| Ok(payload.check(body)?)).await?;
                 }
                 control = self.serving_snapshot()?;
+                // The permission may have ended while the body arrived.
                 grant = routed.grant(&control, requester)?;
                 (bytes, Some(share))
             }
         };
+
         let Routed {
             target,
             query,
@@ -300,12 +305,17 @@ impl Gateway {
         trail.is_poll = call.is_poll();
         trail.grant = Some(grant.clone());
         trail.body_bytes = body.len() as u64;
+
+        // The memory for the parsed body is reserved before the call parses it.
         let bytes = body.len() + bytes_when_parsed(call, &body);
-        if let Some(share) = share.as_mut().filter(|_| bytes > UNCOUNTED_BYTES_MAX) {
+        if bytes > UNCOUNTED_BYTES_MAX
+            && let Some(share) = &mut share
+        {
             share
                 .grow_to(bytes)
                 .map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
         }
+
         let admitted = Admitted {
             call,
             grant,
@@ -337,7 +347,7 @@ impl Gateway {
                 .content_type("application/json")
                 .body(self.item_limits.clone()))
         };
-        (request.path() == PATH && request.method() == Method::GET).then(limits)
+        (request.path() == item_limits::PATH && request.method() == Method::GET).then(limits)
     }
 
     /// The newest control snapshot, unless this node is cut off from the control plane.
@@ -407,18 +417,16 @@ impl Gateway {
         if request.method() == Method::OPTIONS {
             return Ok(());
         }
+
         let control = self.serving_snapshot()?;
         let head = head_of(request);
         let routed = Routed::parse(&head);
         let length = announced_length(request.headers());
+
         match self.authenticate(&head, &control)? {
             Authentication::Proven(signed) => {
-                let (routed, grant) = self.authorise(
-                    routed,
-                    length,
-                    signer.insert(identify(&signed, &control)?),
-                    &control,
-                )?;
+                let requester = signer.insert(identify(&signed, &control)?);
+                let (routed, grant) = self.authorise(routed, length, requester, &control)?;
                 Ok(self.rates.check(
                     &grant.allowance(),
                     throttle::usage(&grant, routed.call, length),
@@ -447,7 +455,8 @@ impl Gateway {
         let now = time.estimate;
         let mut now_s = (now.0 / 1000).cast_signed();
         if time.latest.is_err() {
-            // Any later date may be right, and a client on this machine shares its wrong clock.
+            // The cluster's time is unknown, so any later date may be right. A date near this
+            // machine's clock passes too, because a client on this machine shares that clock.
             let window_s = self.verifier.clock_window.as_secs();
             let is_own =
                 |date_s: i64| date_s.abs_diff((wall_now().0 / 1000).cast_signed()) <= window_s;
@@ -455,6 +464,7 @@ impl Gateway {
                 .filter(|date_s| *date_s > now_s || is_own(*date_s))
                 .unwrap_or(now_s);
         }
+
         let find_key = |id: &str| live_key(control, id.parse().ok()?, now);
         match authenticate(head, now_s, &self.verifier, find_key) {
             Ok(Authentication::Proven(Authenticated {
@@ -547,8 +557,8 @@ impl Gateway {
         cors::preflight(control.cors_rules(&target.bucket), request.headers())
     }
 
-    /// A local alias means another bucket for each signer, so only the rules of that one open the
-    /// answer to a script.
+    /// Adds the CORS headers. A local alias names another bucket for each signer, so the rules are
+    /// those of the bucket that the signer means.
     fn decorate(
         &self,
         request: &HttpRequest,
@@ -682,22 +692,4 @@ impl<'a> Routed<'a> {
             granted => granted,
         }
     }
-}
-
-// The node's limits for one item, so that a copy can foresee refusals. They are public, because the
-// plan of an import needs them before a key or a bucket exists.
-
-/// No bucket name begins with a dot.
-pub(super) const PATH: &str = "/.well-known/k2v-limits";
-
-/// The body of the answer.
-pub(super) fn document(config: &Config) -> Bytes {
-    let limits = serde_json::json!({
-        "partitionKeyBytesMax": PARTITION_KEY_BYTES_MAX,
-        "sortKeyBytesMax": SORT_KEY_BYTES_MAX,
-        "valueBytesMax": config.requests.value_bytes_max,
-        "concurrentValuesMax": config.requests.concurrent_values_max,
-        "itemBytesMax": config.requests.item_bytes_max,
-    });
-    limits.to_string().into()
 }

@@ -65,6 +65,7 @@ impl Requester {
             .map(Policy::parse)
             .transpose()?
             .map(Arc::new);
+
         let own = Account::of_key(signed.key.fingerprint());
         let key = policy.as_ref().and_then(|_| control.key_by_id(signed.key));
         let account = policy.as_ref().map_or(own, |policy| {
@@ -73,6 +74,7 @@ impl Requester {
             let bucket = key.and_then(|key| policy.bucket_id(control, key));
             own.user(bucket.map(|id| id.0).unwrap_or_default(), policy.prefix())
         });
+
         Ok(Requester {
             key: signed.key,
             policy,
@@ -137,23 +139,28 @@ impl Requester {
         let key = control
             .key_by_id(self.key)
             .ok_or(SigV4Error::AccessDenied)?;
+
         // Most requests have nothing that expires, and need no clock.
         if key.expires_ms.is_none() && self.url_expires_s.is_none() && self.policy.is_none() {
             return Ok(key);
         }
+
+        // Fails if the clocks cannot tell whether the first of the expiries has passed. Otherwise
+        // the checks below say which one has.
         let time = cluster_time();
         let ends_s = self
             .policy
             .iter()
             .map(|policy| policy.expires)
             .chain(self.url_expires_s);
-        if let Some(end_ms) = ends_s
+        let first_end_ms = ends_s
             .map(|end_s| end_s.saturating_mul(1000))
             .chain(key.expires_ms)
-            .min()
-        {
+            .min();
+        if let Some(end_ms) = first_end_ms {
             time.has_passed(end_ms)?;
         }
+
         let now = time.estimate;
         if key.is_expired(now.0) {
             return Err(SigV4Error::AccessDenied.into());
@@ -211,12 +218,14 @@ impl Requester {
                 ApiError::Forbidden { needed }
             });
         };
+
         let prefix = self
             .prefix(key, bucket.id, needed)
             .ok_or(ApiError::Forbidden { needed })?;
         if needed == Access::Write && bucket.closed.is_some() {
             return Err(ApiError::BucketClosing);
         }
+
         let has_quota = self
             .policy
             .as_ref()
@@ -468,10 +477,13 @@ impl Grant {
         if policy.is_none() && key_max.is_none() {
             return None;
         }
+
         let control = control.snapshot();
         let bucket = self.bucket();
         let access_key = control.key_by_id(self.key())?;
         let key = key_max.map(|max| (QuotaScope::of_key(access_key), max.get()));
+
+        // A user is limited by a quota of its own, or by its share of the key's or the bucket's.
         let has_share = key.is_some() || control.bucket(bucket)?.quotas != Quotas::default();
         let user = policy.filter(|policy| has_share || policy.stored_bytes.is_some());
         let is_counted = may_count(access_key, bucket, &self.terms.prefix);
@@ -483,6 +495,7 @@ impl Grant {
                 policy.stored_bytes.map(u64::from),
             )
         });
+
         (key.is_some() || user.is_some()).then_some(CallerQuotas {
             bucket,
             key,
@@ -571,19 +584,19 @@ impl Grant {
         } = &*self.terms;
         check_covered(key.as_bytes(), prefix, *access)?;
         if let Some(prefix) = read_prefix
-            .as_deref()
-            .filter(|_| also_reads.load(Ordering::Relaxed))
+            && also_reads.load(Ordering::Relaxed)
         {
             check_covered(key.as_bytes(), prefix, Access::Read)?;
         }
+
         let mut used = self.used();
         let used = used.get_or_insert_with(|| key.as_bytes().to_vec());
-        used.truncate(
-            used.iter()
-                .zip(key.as_bytes())
-                .take_while(|(left, right)| left == right)
-                .count(),
-        );
+        let common_bytes = used
+            .iter()
+            .zip(key.as_bytes())
+            .take_while(|(left, right)| left == right)
+            .count();
+        used.truncate(common_bytes);
         Ok(())
     }
 
@@ -645,21 +658,25 @@ impl Grant {
     ) -> Result<HttpResponse, ApiError> {
         if matches!(self.terms.access, Access::Write) {
             // A failed condition stored nothing and describes the item: it was a read.
-            if answer
+            let has_failed_condition = answer
                 .as_ref()
-                .is_err_and(|error| error.status() == StatusCode::PRECONDITION_FAILED)
-            {
+                .is_err_and(|error| error.status() == StatusCode::PRECONDITION_FAILED);
+            if has_failed_condition {
                 self.check(control)?;
             }
             return answer
                 .and_then(|response| check_still_open(control, self.bucket()).map(|()| response));
         }
+
         self.check(control)?;
         let response = answer?;
         // The 304 of a poll that timed out tells nothing about an item, unlike that of a read.
-        if response.status() != StatusCode::NOT_MODIFIED || response.headers().contains_key(ETAG) {
+        let is_poll_timeout =
+            response.status() == StatusCode::NOT_MODIFIED && !response.headers().contains_key(ETAG);
+        if !is_poll_timeout {
             check_serving(control)?;
         }
+
         if response.body().size() != BodySize::Stream {
             return Ok(response);
         }

@@ -92,8 +92,7 @@ fn push_escape(out: &mut Vec<u8>, byte: u8) {
     out.extend_from_slice(&[b'\\', short]);
 }
 
-// The base64 engine for values in JSON. It uses SIMD where the processor has it.
-
+/// The base64 engine for values in JSON. It uses SIMD where the processor has it.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 pub(crate) static BASE64: std::sync::LazyLock<base64::engine::Simd> =
     std::sync::LazyLock::new(|| {

@@ -6,6 +6,7 @@ pub mod delegation;
 mod error;
 mod gateway;
 mod grant;
+mod item_limits;
 mod json;
 pub mod k2v;
 pub mod limits;

@@ -129,6 +129,7 @@ fn parse_tags<'h>(
             stars += 1;
             continue;
         }
+
         while !rest.is_empty() {
             // A list may have empty elements.
             if !rest.starts_with(b",") {
@@ -141,6 +142,7 @@ fn parse_tags<'h>(
             }
         }
     }
+
     match (stars, tags.is_empty()) {
         (1, true) => Some(vec![Condition::Exists]),
         (0, false) => Some(tags),

@@ -111,6 +111,7 @@ impl<'a> Query<'a> {
             ("id", self.id.is_some()),
             ("tokens", self.has_tokens),
         ];
+
         let known = known
             .into_iter()
             .filter_map(|(name, is_given)| is_given.then_some(name));

@@ -76,6 +76,7 @@ impl RequestLog {
         if error.code() == "NoSuchKey" || error.status() == StatusCode::PRECONDITION_FAILED {
             return;
         }
+
         let control = control.snapshot();
         let id = key_of(requester).or_else(|| loggable_key_id(&control, head));
         let key = id.and_then(|id| control.key_by_id(id));
@@ -84,47 +85,20 @@ impl RequestLog {
             Some(key) => control.resolve_bucket(&target.bucket, key),
             None => control.resolve_global(&target.bucket),
         });
-        let call = || {
-            route(
-                head.method,
-                target.as_ref()?,
-                &Query::parse(head.raw_query).ok()?,
-            )
-            .ok()
-        };
-        let call = if head.method == "OPTIONS" {
-            Some(CallKind::Options)
-        } else {
-            call().map(CallKind::Call)
-        };
-        let call = call.unwrap_or(CallKind::Unknown).name();
+
+        let call = call_of(head, target.as_ref()).name();
         let status = error.status().as_u16();
         let bucket = bucket.map(|bucket| bucket.id);
         let prefix = requester.and_then(Requester::user_prefix);
+
         let reason = if error.status() == StatusCode::FORBIDDEN {
             let reason = reason(error, key);
+            // Only the name of an existing bucket is recorded, because a client can invent any.
             let name = target
                 .as_ref()
                 .filter(|_| bucket.is_some())
                 .map_or("-", |target| &target.bucket);
-            let shown = id.as_ref().map_or("-", |id| {
-                if id.looks_random() {
-                    abbreviated(id)
-                } else {
-                    id.as_str()
-                }
-            });
-            // The response does not distinguish an unknown key from a wrong secret; the log and the
-            // metrics do.
-            log::warn!(
-                target: "troupe::http",
-                reason, key = shown, bucket = name, prefix:% = LoggedPrefix(requester);
-                "a request was denied"
-            );
-            // Invented ids would exhaust the limit of metric series.
-            self.metrics
-                .denials
-                .count(reason, key.map_or("-", |key| abbreviated(&key.id)), name);
+            self.denied(reason, id, key, name, requester);
             reason
         } else {
             log::warn!(
@@ -135,17 +109,17 @@ impl RequestLog {
             );
             error.code()
         };
+
         // A user is counted under the bucket of its policy, whichever it has asked for.
-        if let (Some(key), Some(policy)) = (
-            key,
-            requester.and_then(|requester| requester.policy.as_deref()),
-        ) && let Some(bucket) = control
-            .resolve_bucket(&policy.bucket, key)
-            .map(|own| own.id)
-            .or(bucket)
+        if let Some(key) = key
+            && let Some(policy) = requester.and_then(|requester| requester.policy.as_deref())
         {
-            self.top.count_refusal(&key.id, policy.prefix(), bucket);
+            let own = control.resolve_bucket(&policy.bucket, key);
+            if let Some(bucket) = own.map(|own| own.id).or(bucket) {
+                self.top.count_refusal(&key.id, policy.prefix(), bucket);
+            }
         }
+
         self.metrics.activity.note_refusal(NotedRequest {
             at: wall_now(),
             id: current_correlation_id(),
@@ -162,6 +136,36 @@ impl RequestLog {
         });
     }
 
+    /// Logs and counts a 403. `id` is the one that the request claims, and `key` is set if it
+    /// exists.
+    fn denied(
+        &self,
+        reason: &'static str,
+        id: Option<KeyId>,
+        key: Option<&AccessKey>,
+        bucket: &str,
+        requester: Option<&Requester>,
+    ) {
+        let shown = id.as_ref().map_or("-", |id| {
+            if id.looks_random() {
+                abbreviated(id)
+            } else {
+                id.as_str()
+            }
+        });
+        // The response does not distinguish an unknown key from a wrong secret; the log and the
+        // metrics do.
+        log::warn!(
+            target: "troupe::http",
+            reason, key = shown, bucket, prefix:% = LoggedPrefix(requester);
+            "a request was denied"
+        );
+
+        // Invented ids would exhaust the limit of metric series.
+        let counted = key.map_or("-", |key| abbreviated(&key.id));
+        self.metrics.denials.count(reason, counted, bucket);
+    }
+
     fn slow(&self, asked: &RequestInfo<'_>, status: u16, took: Duration) {
         let context = RequestContext::current().unwrap_or_default();
         let partition = self.partition_name(asked);
@@ -173,12 +177,14 @@ impl RequestLog {
             peer:% = OrDash(context.slowest_peer()), prefix:% = LoggedPrefix(asked.requester);
             "slow request"
         );
+
         let waits = [
             ("queue", context.queue()),
             ("disk", context.disk()),
             ("journal", context.journal()),
             ("peers", context.peers()),
         ];
+        // The longest wait is named as the cause only if it explains over a quarter of the time.
         let longest = waits
             .iter()
             .max_by_key(|(_, wait)| *wait)
@@ -193,6 +199,7 @@ impl RequestLog {
         let partition = partition
             .map(|name| format!("; partition {name}"))
             .unwrap_or_default();
+
         self.metrics.activity.note_slow(NotedRequest {
             at: wall_now(),
             id: current_correlation_id(),
@@ -241,6 +248,18 @@ fn key_of(requester: Option<&Requester>) -> Option<KeyId> {
 
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The call that a refused request was meant to be.
+fn call_of(head: &RequestHead<'_, HeaderMap>, target: Option<&Target<'_>>) -> CallKind {
+    if head.method == "OPTIONS" {
+        return CallKind::Options;
+    }
+    let call = target.and_then(|target| {
+        let query = Query::parse(head.raw_query).ok()?;
+        route(head.method, target, &query).ok()
+    });
+    call.map_or(CallKind::Unknown, CallKind::Call)
 }
 
 /// The beginning of a text that may quote a client, with control and formatting characters escaped.

@@ -99,6 +99,7 @@ impl ResponseBudget {
                     in_turns(attempt).await
                 }
             };
+
             match outcome {
                 // The item may have grown since the last attempt. No share is held while waiting
                 // for one.

@@ -74,6 +74,9 @@ pub fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Cal
         Some(_) => true,
     };
     let has_other_keyword = query.has_poll_range || query.has_search || query.has_delete;
+
+    // The first arm that fits decides, so a keyword that is misplaced is refused before the method
+    // alone could select a call.
     match (method, has_partition) {
         ("POST", false) if query.has_revoke => Ok(Call::Revoke),
         ("POST", true)

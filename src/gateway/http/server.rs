@@ -127,8 +127,9 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
             clock_window: config.requests.clock_window,
         },
         body_bytes_max: config.requests.body_bytes_max,
-        item_limits: super::gateway::document(config),
+        item_limits: super::item_limits::document(config),
     };
+
     let judge = {
         let gateway = gateway.clone();
         move |request: &Request| gateway.judge(request)
@@ -147,6 +148,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         };
         App::new().default_service(fn_service(serve))
     };
+
     let bound = BoundSocket::reserve(addr)?;
     let addrs = bound.addrs();
     let gate = bound.gate()?;
@@ -162,6 +164,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         beats: parts.beats,
     };
     let server = edge::serve(listener, app, judge)?;
+
     let stop = K2vStop {
         handle: server.handle(),
         leaving,

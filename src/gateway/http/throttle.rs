@@ -93,8 +93,8 @@ pub(super) fn send(
         // Also without a rate, because the key may get one while the stream lasts.
         BodySize::Stream => false,
         BodySize::Sized(bytes) if rates.admit(&grant.allowance(), usage(bytes)).is_err() => {
-            // A write is never displaced, so it would pin its memory. Its status leaves now, and
-            // the rest is a read.
+            // A write is never displaced, so a slow response would pin its memory. The client
+            // learns the outcome from the status, so from now on it counts as a read.
             if let Some(request) = grant.payer().request {
                 request.allow_displacement();
             }
@@ -102,6 +102,7 @@ pub(super) fn send(
         }
         BodySize::Sized(_) | BodySize::None => return response,
     };
+
     // The edge does not count the pauses of a stream against its client.
     response.map_body(|_, body| {
         let rates = Arc::clone(rates);
@@ -145,8 +146,10 @@ impl ThrottledStream {
             };
             self.unsent = page?;
         }
+
         let mut waited = Duration::ZERO;
         loop {
+            // The key's limits may change while the stream lasts.
             let mut allowance = self.grant.allowance();
             if let Some(key) = self.control.snapshot().key_by_id(self.grant.key()) {
                 allowance.key = key.limits;
@@ -170,6 +173,7 @@ impl ThrottledStream {
                 .div_ceil(THROTTLED_SLICES_PER_S_MIN)
                 .min(slice_bytes_max)
                 .min(self.unsent.len() as u64);
+
             // The account's requests go first, but not for ever.
             let headroom = if waited < THROTTLE_PAUSE_MAX {
                 bytes
@@ -184,6 +188,7 @@ impl ThrottledStream {
             let Err(exceeded) = self.rates.admit(&allowance, usage) else {
                 return Ok(Some((self.unsent.split_to(bytes as usize), self)));
             };
+
             let pause = exceeded.wait.clamp(THROTTLE_PAUSE_MIN, THROTTLE_PAUSE_MAX);
             tokio::time::sleep(pause).await;
             waited += pause;

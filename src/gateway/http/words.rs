@@ -110,16 +110,17 @@ pub fn check_head(
         Access::Read => !is_word(name),
         Access::Write => is_of_signers(name),
     };
-    if let Some(name) = query
+    let unused = query
         .names()
-        .find(|name| !taken.contains(name) && !is_ignored(name))
-    {
+        .find(|name| !taken.contains(name) && !is_ignored(name));
+    if let Some(name) = unused {
         return Err(ApiError::UnusedParameter {
             call,
             name: name.to_owned(),
             taken,
         });
     }
+
     match headers
         .keys()
         .find(|name| HEADERS.contains(name) && !takes_header(call, name))

@@ -130,6 +130,7 @@ impl CallMetrics {
                 .map(|name| ("api_endpoint", (*name).to_owned()))
                 .zip(&self.kinds)
         };
+
         let requests =
             kinds().map(|(call, kind)| ([call], ConstCounter::new(kind.took.read().count())));
         out.family(
@@ -137,6 +138,7 @@ impl CallMetrics {
             "Requests to the K2V API, by call.",
             requests,
         );
+
         let errors = kinds().flat_map(|(call, kind)| {
             let counts = (ERROR_FIRST..).zip(
                 kind.errors
@@ -158,12 +160,14 @@ impl CallMetrics {
             errors,
         );
         self.denials.write(out);
+
         let took = kinds().map(|(call, kind)| ([call], kind.took.read()));
         out.family(
             "api_k2v_request_duration",
             "Seconds until the head of the answer.",
             took,
         );
+
         out.gauge(
             "troupe_requests_in_flight",
             "Requests to the K2V API that are not answered yet, polls included.",

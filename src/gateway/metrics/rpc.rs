@@ -57,6 +57,7 @@ impl CountedPeers {
                 .map(|to| [("rpc_endpoint", name(to).to_owned())])
                 .zip(self.counts.iter())
         };
+
         let counters: [(&str, &str, Count); 3] = [
             (
                 "rpc_request_counter",
@@ -81,6 +82,7 @@ impl CountedPeers {
                 counts().map(|(labels, counts)| (labels, of(counts).clone())),
             );
         }
+
         let took = counts().map(|(labels, counts)| (labels, counts.took.read()));
         out.family("rpc_duration", "Seconds until another node answered.", took);
     }
@@ -115,6 +117,7 @@ impl Transport for CountedPeers {
             }
             on_outcome(outcome);
         });
+
         self.peers
             .ask(to, link, subsystem, body, deadline, counted)
             .inspect_err(|_| {

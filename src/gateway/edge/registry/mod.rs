@@ -12,7 +12,8 @@
 use super::capacity::{Capacity, Slot};
 use super::connection::{ConnectionCore, HeadProgress};
 use super::limits::{SHED_DIVISOR, SWEEP_INTERVAL, UNAUTHENTICATED_DIVISOR};
-use super::link::{self, ClientLink};
+use super::link::ClientLink;
+use super::shedding;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
@@ -97,23 +98,24 @@ impl Registry {
     }
 
     fn sweep(&self, now: Instant) {
-        let (refused, links) = {
-            let mut state = self.lock();
-            let mut links = Vec::with_capacity(state.links.len());
-            state.links.retain(|link| {
-                let link = link.upgrade();
-                let is_open = link.is_some();
-                links.extend(link);
-                is_open
-            });
-            (std::mem::take(&mut state.refused), links)
-        };
+        let mut state = self.lock();
+        let refused = std::mem::take(&mut state.refused);
+        let mut links = Vec::with_capacity(state.links.len());
+        state.links.retain(|link| {
+            let link = link.upgrade();
+            let is_open = link.is_some();
+            links.extend(link);
+            is_open
+        });
+        drop(state);
+
         if refused > 0 {
             log::warn!(
                 "{refused} clients were refused: all {} connections are busy (`connections_max`)",
                 self.capacity.connections_max
             );
         }
+
         for link in links {
             link.sweep(now, |credential| {
                 self.control
@@ -139,7 +141,7 @@ fn shed(links: &[Weak<ClientLink>], unauthenticated_share: usize, now: Instant) 
             candidates.push(candidate);
         });
     }
-    let in_order = link::order(&candidates, unauthenticated_share, rand::random)
+    let in_order = shedding::order(&candidates, unauthenticated_share, rand::random)
         .into_iter()
         .map(|at| slots[at]);
     // A candidate may have made progress since it was listed. The next one is shed instead.

@@ -62,15 +62,18 @@ pub(crate) async fn process<T: Send + 'static>(
                 .max(BODY_THREADS_MIN),
         )
     });
+
     if body.len() <= SHORT_BODY_BYTES_MAX {
         return work(body);
     }
+
     let body = body.clone();
     // Boxed, so that a waiting poll does not carry the memory for it.
     Box::pin(async move {
         if body.len() <= INLINE_BODY_BYTES_MAX {
             return in_turns(lazy(|_| work(&body))).await;
         }
+
         let turn = THREADS
             .acquire(current_account(), 1, body.len() as u64)
             .await;
@@ -145,6 +148,7 @@ impl<'b> UnreadBody<'b> {
         {
             return Err(too_large);
         }
+
         let started = Instant::now();
         let mut timeout = pin!(sleep_until(started + Duration::from_secs(BODY_GRACE_S)));
         let mut all = BytesMut::new();
@@ -153,25 +157,28 @@ impl<'b> UnreadBody<'b> {
             // Even a body that came with its head arrives only after the first wait. That wait
             // needs no timer.
             let timed_out = poll_fn(|context| {
-                if std::mem::replace(&mut has_waited, true) {
+                if has_waited {
                     return timeout.as_mut().poll(context);
                 }
+                has_waited = true;
                 context.waker().wake_by_ref();
                 Poll::Pending
             });
             let chunk = tokio::select! {
-                biased;
-                chunk = self.payload.next() => chunk,
-                () = timed_out => {
-                    let earned = Duration::from_secs(all.len() as u64 / BODY_BYTES_PER_S_MIN);
-                    let deadline = started + Duration::from_secs(BODY_GRACE_S) + earned;
-                    if deadline <= Instant::now() {
-                        return Err(ApiError::BodyTimeout);
-                    }
-                    timeout.as_mut().reset(deadline);
-                    continue;
-                }
-            };
+                            biased;
+                            chunk = self.payload.next() => chunk,
+                            () = timed_out => {
+            // The bytes that have arrived extend the deadline.
+                                let earned = Duration::from_secs(all.len() as u64 / BODY_BYTES_PER_S_MIN);
+                                let deadline = started + Duration::from_secs(BODY_GRACE_S) + earned;
+                                if deadline <= Instant::now() {
+                                    return Err(ApiError::BodyTimeout);
+                                }
+                                timeout.as_mut().reset(deadline);
+                                continue;
+                            }
+                        };
+
             let chunk = match chunk {
                 Some(Ok(chunk)) => chunk,
                 Some(Err(_)) => return Err(ApiError::BodyIncomplete),
@@ -182,6 +189,7 @@ impl<'b> UnreadBody<'b> {
                     });
                 }
             };
+
             self.received += chunk.len() as u64;
             if all.is_empty() && self.announced == Some(chunk.len() as u64) {
                 // The usual small body came in one piece: no copy, and the end need not be waited
@@ -191,6 +199,7 @@ impl<'b> UnreadBody<'b> {
                     share,
                 });
             }
+
             if chunk.len() > bytes_max - all.len() {
                 return Err(too_large);
             }
@@ -202,7 +211,10 @@ impl<'b> UnreadBody<'b> {
                     ApiError::UnprovenBodiesBusy
                 });
             }
-            if let Some(length) = self.announced.filter(|_| all.is_empty()) {
+
+            if all.is_empty()
+                && let Some(length) = self.announced
+            {
                 // Untouched pages are not resident, so a client that only announces a long body
                 // uses no memory.
                 all.reserve(usize::try_from(length).unwrap_or(bytes));
@@ -213,13 +225,13 @@ impl<'b> UnreadBody<'b> {
 
     /// Discards the received part of a small unread body, so that the connection can be reused.
     pub(crate) async fn drain(&mut self) {
-        if matches!(self.payload, Payload::None)
-            || self
-                .announced
-                .is_some_and(|length| length > DRAINED_BODY_BYTES_MAX)
-        {
+        let is_large = self
+            .announced
+            .is_some_and(|length| length > DRAINED_BODY_BYTES_MAX);
+        if matches!(self.payload, Payload::None) || is_large {
             return;
         }
+
         let mut left = DRAINED_BODY_BYTES_MAX;
         let all = async {
             while let Some(Ok(chunk)) = self.payload.next().await

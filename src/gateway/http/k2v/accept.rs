@@ -47,6 +47,7 @@ impl Accept {
                 continue;
             }
             is_absent = false;
+
             let mut parameters = range.split(';').map(str::trim_ascii);
             let media = parameters.next().unwrap_or_default();
             let quality = parameters.find_map(quality_milli).unwrap_or(1000);
@@ -62,6 +63,7 @@ impl Accept {
                 octets.take(3, quality);
             }
         }
+
         if is_absent {
             return Ok(Accept::Json);
         }

@@ -99,6 +99,7 @@ async fn delete_batch(
     if shows_counts {
         grant.require_read()?;
     }
+
     let mut call = DeleteCall {
         service,
         grant,
@@ -113,23 +114,24 @@ async fn delete_batch(
         } else {
             call.delete_small(next).await?
         };
-        width = if small.len() == next.len() {
-            width * 2
-        } else {
-            width / 2
-        }
-        .clamp(2, SIDE_BY_SIDE_MAX);
+
+        // More queries are tried at once while all of them fit into a page, and fewer otherwise.
+        let all_fit = small.len() == next.len();
+        width = if all_fit { width * 2 } else { width / 2 };
+        width = width.clamp(2, SIDE_BY_SIDE_MAX);
+
         if small.is_empty() {
             counts.push(call.delete_range(memory, first).await?);
         }
         counts.extend(small);
     }
-    if call
-        .running
-        .is_some_and(|batch| service.replicas.was_cut_off(&batch))
+
+    if let Some(batch) = call.running
+        && service.replicas.was_cut_off(&batch)
     {
         return Err(ApiError::BatchCutOff);
     }
+
     let mut out = Vec::new();
     push_list(
         &mut out,
@@ -166,6 +168,7 @@ impl DeleteCall<'_> {
             .replicas
             .read_side_by_side(readers.collect(), budget, render)
             .await;
+
         let mut counts = Vec::new();
         let mut keys = BTreeSet::new();
         let mut tombstones = Vec::new();
@@ -176,6 +179,7 @@ impl DeleteCall<'_> {
             counts.push(found.len() as u64);
             tombstones.extend(found);
         }
+
         self.write(tombstones).await?;
         Ok(counts)
     }
@@ -203,6 +207,7 @@ impl DeleteCall<'_> {
                     error
                 }
             })?;
+
             deleted += tombstones.len() as u64;
             self.write(tombstones).await?;
             if progress != ReadProgress::More {
@@ -227,6 +232,7 @@ impl DeleteCall<'_> {
         let Some(bucket) = tombstones.first().map(|write| write.partition.bucket) else {
             return self.grant.check(control).map_err(partly);
         };
+
         let mut by_shard: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for write in tombstones {
             by_shard
@@ -239,6 +245,7 @@ impl DeleteCall<'_> {
             writes: Arc::new(writes),
         });
         let parts: Vec<BatchPart> = parts.collect();
+
         let turn = replicas
             .admit(&parts)
             .await
@@ -246,7 +253,9 @@ impl DeleteCall<'_> {
         if !is_begun {
             self.running = Some(Arc::new(replicas.begin_batch(bucket).await));
         }
+        // The permission may have ended during the waits.
         self.grant.check(control).map_err(partly)?;
+
         let replicas = replicas.clone();
         let guards = (turn, self.running.clone());
         let write = async move {
@@ -256,6 +265,7 @@ impl DeleteCall<'_> {
         let outcomes = despite_hang_up(write)
             .await
             .ok_or(ApiError::PartlyDeleted)?;
+
         let is_unchanged = outcomes.iter().all(|outcome| {
             outcome
                 .as_ref()

@@ -2,14 +2,16 @@
 //! transaction. A batch with a condition goes to its partition's leader, and happens as a whole or
 //! not at all.
 
-use super::expiry::{Seconds, requested_expiry};
+use super::expiry::requested_expiry;
 use super::garage_tokens::write_context;
 use super::item_version::ItemVersion;
 use super::quotas::{self, LimitedCaller};
 use super::request::{Nullable, Text, parse_list};
+use super::request_id::idempotency;
 use super::rules::decoded_value;
+use super::seconds::Seconds;
 use super::service::{Admitted, Outcome, Service, despite_hang_up, json_ok};
-use super::transactor::{idempotency, set_if, transaction_of, with_failed_items};
+use super::transactor::{set_if, transaction_of, with_failed_items};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::push_list;
@@ -42,6 +44,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             return serve_conditional(service, request, transaction);
         }
     };
+
     if writes.is_empty() {
         request.count(None);
     }
@@ -55,6 +58,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             writes: Arc::new(writes),
         });
     }
+
     let replicas = service.replicas.clone();
     let control = service.control.clone();
     let grant = request.grant.clone();
@@ -70,19 +74,24 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         } else {
             Vec::new()
         };
+
         let written = async {
             // All shards are asked before the first one writes, so that a refusal that can be
             // foreseen stores nothing.
             if parts.len() > 1 {
                 replicas.check_all(&layout, &parts).await?;
             }
+
+            // A backup must hold the items of a batch together. A single item needs no such care.
             let running = match parts.first() {
                 Some(part) if order.len() > 1 => {
                     Some(replicas.begin_batch(part.writes[0].partition.bucket).await)
                 }
                 Some(_) | None => None,
             };
+            // The permission may have ended during the waits.
             grant.check(&control)?;
+
             let is_batch = running.is_some();
             let write = async move {
                 let _turn = turn;
@@ -102,6 +111,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             }
         };
         let receipts = quotas::settle(room, written.await)?;
+
         if !wants_tokens {
             return Ok(HttpResponse::NoContent().finish());
         }
@@ -125,10 +135,11 @@ fn serve_conditional(
             rule: "be signed: presign the URL with the hash of its body",
         });
     }
-    transaction
-        .operations()
-        .iter()
-        .for_each(|_| request.count(Some(&transaction.partition)));
+
+    for _ in transaction.operations() {
+        request.count(Some(&transaction.partition));
+    }
+
     let transactor = service.transactor(&request.grant);
     let tokens = request.control.token_key.clone();
     let wants_tokens = request.query.has_tokens;
@@ -136,6 +147,7 @@ fn serve_conditional(
         let outcome = transactor.run(&mut transaction).await;
         let (results, _) =
             outcome.map_err(|error| with_failed_items(error, &transaction.partition, &tokens))?;
+
         if !wants_tokens {
             return Ok(HttpResponse::NoContent().finish());
         }
@@ -221,6 +233,7 @@ pub fn parse_insert_batch(
     } else if id.is_some() {
         return Err(ApiError::IdWithoutCondition);
     }
+
     let mut batch = PlainBatch::default();
     let mut operations = Vec::new();
     let mut last: Option<Partition> = None;
@@ -229,12 +242,14 @@ pub fn parse_insert_batch(
             at,
             cause: Box::new(cause),
         };
-        // A batch is mostly about one partition after the other.
+
+        // Neighbouring items mostly share their partition, which is then hashed only once.
         let partition = match last.take() {
             Some(last) if last.key.as_str() == item.pk.0 => last,
             Some(_) | None => grant.partition(&item.pk.0).map_err(in_element)?,
         };
         let sort_key = SortKey::new(&item.sk.0).map_err(|error| in_element(error.into()))?;
+
         let condition = item
             .condition
             .as_ref()
@@ -249,6 +264,7 @@ pub fn parse_insert_batch(
                 .map_err(in_element)?,
             None => Context::empty(),
         };
+
         let write = ItemWrite {
             sort_key,
             context,
@@ -267,6 +283,7 @@ pub fn parse_insert_batch(
         }
         last = Some(partition);
     }
+
     let Some(partition) = last.filter(|_| is_conditional) else {
         return Ok(InsertBatch::Plain(batch));
     };
@@ -331,6 +348,7 @@ async fn versions(
     let mut by_shard: BTreeMap<_, _> = parts
         .map(|(part, receipts)| (part.shard, part.writes.iter().zip(receipts)))
         .collect();
+
     let mut out = vec![b'['];
     for (at, shard) in order.iter().enumerate() {
         if at > 0 && at.is_multiple_of(PAGE_ITEMS_MAX) {

@@ -45,6 +45,7 @@ pub(crate) fn push_item(
     out.extend_from_slice(br#","ct":""#);
     out.extend_from_slice(tokens.seal_item(partition, sort_key, item).as_bytes());
     out.push(b'"');
+
     if fields.etag {
         push_etag(out, item.etag());
     }

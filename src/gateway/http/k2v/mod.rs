@@ -19,8 +19,10 @@ mod read_batch;
 mod read_index;
 mod read_item;
 mod request;
+mod request_id;
 mod revoke;
 pub mod rules;
+mod seconds;
 mod service;
 mod take;
 #[cfg(test)]
@@ -31,13 +33,14 @@ mod watch;
 
 pub use accept::Accept;
 pub use delete_batch::parse_delete_batch;
-pub use expiry::{Seconds, requested_expiry};
+pub use expiry::requested_expiry;
 pub use insert_batch::parse_insert_batch;
 pub use listing::Listing;
 pub use poll_range::parse_poll_range;
 pub use read_batch::parse_read_batch;
 pub use read_index::parse_read_index;
 pub use revoke::parse_revoke;
+pub use seconds::Seconds;
 pub(crate) use service::{Admitted, Outcome, Service};
 pub use take::parse_take;
 pub use transact::parse_transact;
@@ -72,9 +75,8 @@ pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     }
 }
 
-// InsertItem: the body becomes a new value, which overwrites what the causality token covers, or
-// all that a condition was checked against.
-
+/// InsertItem: the body becomes a new value, which overwrites what the causality token covers, or
+/// all that a condition was checked against.
 pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let condition = Preconditions::of(request.head.headers())?.into_condition()?;
     let expiry = expiry_of_query(&request.query, || service.replicas.time().now())?;
@@ -85,9 +87,8 @@ pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<Outcom
     )
 }
 
-// DeleteItem: a tombstone, which overwrites what the causality token covers, or all that a
-// condition was checked against.
-
+/// DeleteItem: a tombstone, which overwrites what the causality token covers, or all that a
+/// condition was checked against.
 pub(super) fn delete(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let condition = Preconditions::of(request.head.headers())?.into_condition()?;
     if condition.is_none() && request.token()?.is_none() {
@@ -99,9 +100,8 @@ pub(super) fn delete(service: &Service, request: &Admitted<'_>) -> Result<Outcom
     service.write_item(request, condition, Value::Tombstone)
 }
 
-// The OpenAPI description of the K2V API. It is written by hand. The tests of this module compare
-// it with the routes, parsers, errors and limits, and `tests/clients/openapi` compares it with a
-// node's responses.
-
-/// The description as JSON. Nodes serve it on the admin port.
+/// The OpenAPI description of the K2V API, as JSON. Nodes serve it on the admin port.
+///
+/// It is written by hand. The tests of this module compare it with the routes, parsers, errors and
+/// limits, and `tests/openapi` compares it with a node's responses.
 pub const OPENAPI_DOCUMENT: &str = include_str!("../../../../docs/k2v-openapi.json");

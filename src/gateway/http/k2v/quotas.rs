@@ -46,8 +46,8 @@ pub(super) async fn reserve(
     }
 }
 
-/// Ends a reservation as the outcome of its write requires. A user's refusal loses the numbers of
-/// others.
+/// Ends a reservation as the outcome of its write requires. A refusal does not show a user how much
+/// others store.
 pub(super) fn settle<T>(
     reservation: Option<QuotaReservation>,
     mut outcome: Result<T, ApiError>,

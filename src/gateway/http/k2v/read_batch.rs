@@ -234,6 +234,7 @@ impl ReadBatchPages {
             );
             json
         };
+
         // The group has a budget of its own, so that the end of a page does not split it.
         let mut own = PageBudget::new(limits);
         let (progress, answers) = join(
@@ -244,6 +245,7 @@ impl ReadBatchPages {
         .await;
         budget.take_used(&own, limits);
         self.reader = reader;
+
         if answers.len() < ahead.len() {
             self.parts /= 2;
         }
@@ -275,6 +277,7 @@ impl ReadBatchPages {
         if let Some(reader) = reader.take() {
             readers[0] = reader;
         }
+
         let mut has_items: Vec<bool> = readers.iter().map(|reader| reader.emitted() > 0).collect();
         let mut jsons = vec![Vec::new(); group.len() - 1];
         let partition = &self.queries[self.at].partition;
@@ -284,9 +287,10 @@ impl ReadBatchPages {
             } else {
                 &mut jsons[member - 1]
             };
-            if std::mem::replace(&mut has_items[member], true) {
+            if has_items[member] {
                 json.push(b',');
             }
+            has_items[member] = true;
             push_item(
                 json,
                 partition.hash,
@@ -296,24 +300,27 @@ impl ReadBatchPages {
                 self.queries[group[member]].fields,
             );
         };
+
         let read = self
             .replicas
             .read_ranges(partition, &mut readers, limits, budget, &mut emit)
             .await;
+        // The reader is handed back before any error, because the read continues after `TooLarge`.
         let mut readers = readers.into_iter();
         *reader = readers.next();
         let mut results = read?;
+
         if results.len() < group.len() || results.last() == Some(&ReadProgress::More) {
             // The group did not fit. Queries that come later get another chance to be read with
             // their neighbours.
-            results.truncate(
-                group
-                    .iter()
-                    .zip(self.at..)
-                    .take_while(|(at, next)| *at == next)
-                    .count(),
-            );
+            let adjacent = group
+                .iter()
+                .zip(self.at..)
+                .take_while(|(at, next)| *at == next)
+                .count();
+            results.truncate(adjacent);
         }
+
         let mut results = results.into_iter();
         let progress = results.next().unwrap_or(ReadProgress::More);
         for ((at, json), (reader, progress)) in
@@ -343,6 +350,7 @@ impl ReadBatchPages {
             if answer.is_none() && budget.is_spent() {
                 return Ok(PageEnd::More);
             }
+
             if self.reader.is_none() {
                 out.push(if self.at == 0 { b'[' } else { b',' });
                 push_head(out, query);
@@ -359,6 +367,7 @@ impl ReadBatchPages {
                 }
                 None => self.read_next(out, &mut early, limits, &mut budget).await?,
             };
+
             match progress {
                 ReadProgress::More => return Ok(PageEnd::More),
                 ReadProgress::End => push_tail(out, None),
@@ -368,6 +377,7 @@ impl ReadBatchPages {
             self.reader = None;
             budget.take(QUERY_WEIGHT);
         }
+
         out.extend_from_slice(if self.at == 0 { b"[]" } else { b"]" });
         Ok(PageEnd::Last)
     }

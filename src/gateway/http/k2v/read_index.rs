@@ -47,6 +47,7 @@ pub fn parse_read_index(query: &Query<'_>) -> Result<Listing, ApiError> {
             });
         }
     };
+
     Ok(Listing {
         prefix: query.prefix.as_deref().map(str::to_owned),
         start: query.start.as_deref().map(str::to_owned),

@@ -78,6 +78,7 @@ impl RequestedItem {
                 next,
             )
         };
+
         let RequestedItem {
             replicas,
             partition,
@@ -91,6 +92,7 @@ impl RequestedItem {
         };
         let (((response, expiry), readers), share) =
             self.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
+
         Ok(match response {
             Some(response) => PollRead::Changed(settle_any(response, share)),
             None => PollRead::Unchanged { readers, expiry },
@@ -140,10 +142,12 @@ fn answer_bytes(item: &Item<'_>) -> usize {
 fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> HttpResponse {
     let mut siblings = item.siblings();
     let first = siblings.next().map(|(_, value)| value);
+    // Equal concurrent values count as one.
     let is_single = match (first, siblings.next()) {
         (_, None) => true,
         (_, Some(_)) => item.values().len() == 1,
     };
+
     let with_token = |status| -> HttpResponseBuilder {
         let mut response = ItemVersion::of(key, item, tokens).response(status);
         if let Some(expires) = expires_header(item) {
@@ -151,6 +155,7 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
         }
         response
     };
+
     match (accept, is_single, first.and_then(Value::bytes)) {
         (Accept::Octets | Accept::Either, true, Some(bytes)) => with_token(StatusCode::OK)
             .insert_header((CONTENT_TYPE, OCTETS))

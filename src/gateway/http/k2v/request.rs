@@ -42,7 +42,7 @@ pub(super) fn parse_list<'b, T: Deserialize<'b>>(
     Ok(list)
 }
 
-/// A query of a range, as it comes: the bounds that every one has, and what is its own.
+/// Declares the JSON form of a range query: the common bounds, and the fields of one call.
 ///
 /// Serde's `flatten` would do the same, but keep what the query holds beside that in memory until
 /// its end: a body of unknown fields would take many times its length.

@@ -56,12 +56,14 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     if allowance.account.is_user() || request.is_body_open {
         return Err(ApiError::MayNotRevoke);
     }
+
     let (prefix, up_to_ms) = parse_revoke(request.body, cluster_time().current()?)?;
     let bucket = request
         .control
         .bucket(request.grant.bucket())
         .ok_or(ApiError::NoSuchBucket)?;
     let key = request.grant.key();
+
     let initiator = Initiator {
         who: "key".to_owned(),
         via: "k2v",
@@ -74,6 +76,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         "prefix": prefix.as_ref().map(PartitionKey::as_str),
         "allPartitions": prefix.is_none(),
     }));
+
     let date = request.control.clock_corrections.date(up_to_ms);
     let revocation = Revocation::new(key, prefix, bucket, date);
     let bytes_max = allowance
@@ -82,6 +85,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         .map_or(REVOCATION_BYTES_DEFAULT, |max| {
             max.get().max(REVOCATION_BYTES_MIN)
         });
+
     let replicas = service.replicas.clone();
     let write = async move {
         let written = replicas.revoke(revocation, Some(bytes_max)).await;

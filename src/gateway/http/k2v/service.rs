@@ -3,7 +3,8 @@
 use super::garage_tokens::write_context;
 use super::item_version::{ItemVersion, TOKEN_HEADER};
 use super::quotas::{self, LimitedCaller};
-use super::transactor::{Transactor, idempotency, set_if, transaction_of};
+use super::request_id::idempotency;
+use super::transactor::{Transactor, set_if, transaction_of};
 use crate::budget::Budget;
 use crate::call::{Access, Call};
 use crate::http::body::process;
@@ -61,7 +62,7 @@ pub(crate) struct Service {
 pub(crate) struct Admitted<'r> {
     /// What it asks for.
     pub(crate) call: Call,
-    /// Where, and what lets it do so.
+    /// The bucket, and the permission for it.
     pub(crate) grant: Grant,
     /// The path.
     pub(crate) target: Target<'r>,
@@ -245,12 +246,14 @@ impl Service {
         if request.query.id.is_some() {
             return Err(ApiError::IdWithoutCondition);
         }
+
         let (partition, sort_key) = request.item()?;
         let tokens = request.control.token_key.clone();
         let context = match request.token()? {
             Some(token) => write_context(&tokens, partition.hash, &sort_key, token, &value)?,
             None => Context::empty(),
         };
+
         let shard = partition.shard();
         let replicas = self.replicas.clone();
         let layout = request.control.layout.clone();
@@ -261,6 +264,7 @@ impl Service {
             value,
         }]);
         let caller = LimitedCaller::of(&request.grant, &self.control);
+
         Outcome::later(async move {
             let room =
                 quotas::reserve(caller, &replicas, || WriteDemand::of_writes(&*writes)).await?;
@@ -269,6 +273,7 @@ impl Service {
                 .write(&layout, shard, Arc::clone(&writes))
                 .await;
             let receipts = quotas::settle(room, written.map_err(ApiError::from))?;
+
             // Only a faulty peer sends no receipt.
             let Receipt { context, etag } = receipts
                 .first()
@@ -296,6 +301,8 @@ impl Service {
         if request.token()?.is_some() {
             return Err(ApiError::TokenAndCondition);
         }
+
+        // All that decides what the write does goes into the fingerprint of its request id.
         let query = &request.query;
         let hash = partition.hash;
         let expected: &[u8] = match condition {
@@ -315,6 +322,7 @@ impl Service {
             &request.body[..],
         ];
         let once = idempotency(query.id.as_deref(), request.grant.key(), hash, &content)?;
+
         let mut transaction = transaction_of(
             partition,
             once,
@@ -322,6 +330,7 @@ impl Service {
         );
         let transactor = self.transactor(&request.grant);
         let tokens = request.control.token_key.clone();
+
         Outcome::later(async move {
             let version = |context: &Context, etag| {
                 ItemVersion::seal(hash, &sort_key, context, etag, &tokens)

@@ -1,12 +1,13 @@
 //! Take: returns the first items of a range and deletes them, or leases the jobs that are due, in
 //! one step. It can wait until there are any.
 
-use super::expiry::Seconds;
 use super::item_json::push_live_values;
 use super::listing::{Listing, single_item};
 use super::request::{null_is_false, parse};
+use super::request_id::{idempotency, wait_ms_max};
+use super::seconds::Seconds;
 use super::service::{Admitted, Outcome, Service, json_ok};
-use super::transactor::{Transactor, idempotency, wait_ms_max};
+use super::transactor::Transactor;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_list, push_number, push_string};
@@ -63,6 +64,7 @@ impl RequestedTake {
         let mut deadline = std::pin::pin!(tokio::time::sleep(transactor.grant.shorten(self.wait)));
         let mut waiter = (!self.wait.is_zero())
             .then(|| transactor.replicas.take_waiter(&self.partition, &self.kind));
+
         loop {
             // On the heap, so that a take is small while it waits.
             let (items, share) =
@@ -71,6 +73,7 @@ impl RequestedTake {
                 let response = json_ok(self.answer(&items));
                 return Ok(settle_any(response, share));
             };
+
             drop(share);
             let ready = tokio::select! {
                 biased;
@@ -79,6 +82,7 @@ impl RequestedTake {
                 ready = waiting.ready() => Some(ready),
             };
             match ready {
+                // Without a waiter, the next attempt is the last.
                 None | Some(Err(ReadError::Poll(PollError::Stopping))) => waiter = None,
                 Some(ready) => ready?,
             }
@@ -161,17 +165,15 @@ pub fn parse_take(
         limit: take.limit,
         reverse: take.reverse,
     };
+
+    let without_range = Listing {
+        limit: take.limit,
+        ..Listing::default()
+    };
     let kind = match take.lease {
         None if take.single_item => TakeKind::Delete(single_item(&listing)?),
         None => TakeKind::Delete(listing.range_to_delete()?),
-        Some(_)
-            if take.single_item
-                || listing
-                    != (Listing {
-                        limit: take.limit,
-                        ..Listing::default()
-                    }) =>
-        {
+        Some(_) if take.single_item || listing != without_range => {
             return Err(ApiError::Field {
                 name: "lease",
                 rule: "takes the jobs that are due: send it without a range",
@@ -181,6 +183,7 @@ pub fn parse_take(
             lease_ms: lease.ms_within("lease", 1..=JOB_DELAY_MS_MAX)?,
         },
     };
+
     let items_max = usize::try_from(listing.limit.unwrap_or(1)).ok();
     let items_max = items_max
         .filter(|items| (1..=TAKE_ITEMS_MAX).contains(items))
@@ -188,6 +191,7 @@ pub fn parse_take(
     let wait_ms = take.wait.map_or(Ok(0), |wait| {
         wait.ms_within("wait", 0..=POLL_TIMEOUT_S_MAX * 1000)
     })?;
+
     let once = idempotency(
         take.id.as_deref(),
         grant.key(),
@@ -195,6 +199,7 @@ pub fn parse_take(
         &[b"Take", body],
     )?;
     let wait_ms = wait_ms.min(once.map_or(u64::MAX, wait_ms_max));
+
     Ok(RequestedTake {
         partition,
         once,

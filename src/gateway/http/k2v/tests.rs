@@ -10,8 +10,8 @@ use super::{
 use crate::budget::Budgets;
 use crate::call::Access;
 use crate::http::error::ApiError;
-use crate::http::gateway;
 use crate::http::grant::{Grant, Requester};
+use crate::http::item_limits;
 use crate::http::limits::*;
 use crate::http::query::Query;
 use crate::http::route::{Target, route};
@@ -858,7 +858,7 @@ fn operations() -> Vec<Operation> {
         .as_object()
         .unwrap()
         .iter()
-        .filter(|(path, _)| *path != gateway::PATH)
+        .filter(|(path, _)| *path != item_limits::PATH)
     {
         let (path, keyword) = path
             .split_once('?')

@@ -1,13 +1,15 @@
 //! Transact: reads, checks and changes of items of one partition, as one step. Its operations
 //! decide which permissions it needs.
 
-use super::expiry::{Seconds, SecondsOrNever, push_expiry, requested_expiry};
+use super::expiry::{push_expiry, requested_expiry};
 use super::item_json::push_live_values;
 use super::item_version::ItemVersion;
 use super::request::{List, Nullable, Text, null_is_false, parse};
+use super::request_id::idempotency;
 use super::rules::decoded_value;
+use super::seconds::{Seconds, SecondsOrNever};
 use super::service::{Admitted, Outcome, Service, json_ok};
-use super::transactor::{idempotency, transaction_of, with_failed_items};
+use super::transactor::{transaction_of, with_failed_items};
 use crate::call::Access;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
@@ -33,6 +35,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             rule: "be signed: presign the URL with the hash of its body",
         });
     }
+
     let partition = request
         .grant
         .partition(request.target.partition_key.as_deref().unwrap_or_default())?;
@@ -41,6 +44,8 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let mut transaction = request
         .parse(move |body, grant| parse_transact(body, grant, partition, bytes_max, now))
         .await?;
+
+    // Only the operations tell which permissions the request needs.
     let access = if transaction.writes() {
         Access::Write
     } else {
@@ -52,10 +57,11 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     if shows_items {
         grant.require_read()?;
     }
-    transaction
-        .operations()
-        .iter()
-        .for_each(|_| request.count_as(Some(&transaction.partition), access));
+
+    for _ in transaction.operations() {
+        request.count_as(Some(&transaction.partition), access);
+    }
+
     let transactor = service.transactor(&grant);
     let tokens = request.control.token_key.clone();
     let answer = async move {
@@ -128,15 +134,18 @@ pub fn parse_transact(
             rule: "have an operation in 'ops'",
         });
     }
+
+    // The `sk` of an `enqueue` is a job's name, which may repeat.
     let mut sort_keys = BTreeSet::new();
-    if !ops
+    let names_each_item_once = ops
         .iter()
-        .all(|raw| raw.enqueue.is_some() || sort_keys.insert(&raw.sk.0))
-    {
+        .all(|raw| raw.enqueue.is_some() || sort_keys.insert(&raw.sk.0));
+    if !names_each_item_once {
         return Err(ApiError::Transaction {
             rule: "name each item once: one operation can check, get and change it",
         });
     }
+
     let operations = ops.iter().enumerate().map(|(at, raw)| {
         raw.validate(value_bytes_max, now)
             .map_err(|cause| ApiError::Element {
@@ -145,6 +154,8 @@ pub fn parse_transact(
             })
     });
     let operations = operations.collect::<Result<Vec<_>, _>>()?;
+
+    // A transaction that only reads is safe to repeat, so its outcome is not recorded.
     let id = id.as_ref().filter(|_| {
         operations
             .iter()
@@ -191,6 +202,7 @@ impl RawOperation<'_> {
             .count();
         let reads = self.get || self.condition.is_some();
         let has_expiry = self.ttl.is_some() || self.expires.is_some();
+
         let rules = [
             (
                 self.set == Nullable::Null,
@@ -242,6 +254,7 @@ impl RawOperation<'_> {
                 "'requeue' needs a job's key as 'sk', not its name",
             ),
         ];
+
         rules
             .into_iter()
             .find_map(|(is_broken, rule)| is_broken.then_some(rule))
@@ -258,8 +271,10 @@ impl RawOperation<'_> {
             delay.ms_within("delay", 0..=JOB_DELAY_MS_MAX)
         })?;
         if delay_ms > 0 || self.lease.is_some() {
+            // A due time cannot be set while the cluster's time is unknown.
             now.latest?;
         }
+
         let value = |base64: &Text<'_>| decoded_value(&base64.0, expiry, value_bytes_max);
         Ok(Some(match self {
             Self {
@@ -343,6 +358,7 @@ fn answer(
                 out.extend_from_slice(br#","existed":"#);
                 push_bool(out, result.existed);
                 push_expiry(out, result.expiry);
+
                 if matches!(&operation.action, Some(ItemAction::Set(value)) if value.bytes().is_some())
                 {
                     out.extend_from_slice(br#","revision":"#);

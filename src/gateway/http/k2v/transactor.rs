@@ -9,22 +9,18 @@ use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_list, push_string};
-use crate::http::limits::{REQUEST_ID_DIGITS, REQUEST_ID_MARGIN_MS, RESULT_BYTES_ESTIMATE};
+use crate::http::limits::RESULT_BYTES_ESTIMATE;
 use crate::http::response_budget::ResponseBudget;
-use sha2::{Digest, Sha256};
 use std::sync::Arc;
-use troupe_base::cluster_time::cluster_now;
-use troupe_base::ids::{Partition, PartitionHash, SortKey};
-use troupe_base::limits::{OUTCOME_KEPT_MS, REQUEST_ID_AHEAD_MS_MAX};
+use troupe_base::ids::{Partition, SortKey};
 use troupe_causality::{TokenKey, Value};
-use troupe_control::{Control, KeyId};
+use troupe_control::Control;
 use troupe_quorum::message::transaction::{
     Idempotency, ItemAction, ItemOperation, OperationResult, TakeKind, Transaction, TransactionBody,
 };
 use troupe_replication::Replicas;
 use troupe_replication::quota::WriteDemand;
 use troupe_shard::{Condition, FailureReason, UnknownCause, WriteError};
-use troupe_store::outcomes::TransactionId;
 
 /// Runs the transactions of one request.
 pub(super) struct Transactor {
@@ -50,6 +46,7 @@ impl Transactor {
             } else {
                 None
             };
+
             let caller = LimitedCaller::of(&self.grant, &self.control);
             let room = quotas::reserve(caller, &self.replicas, || {
                 WriteDemand::of_transaction(transaction)
@@ -58,6 +55,7 @@ impl Transactor {
             if let Some(room) = &room {
                 Arc::make_mut(transaction).quota = Some(room.quota());
             }
+
             let outcome = self.attempt(transaction).await;
             match quotas::settle(room, outcome) {
                 // With some room to spare, so that an item which keeps growing does not outrun the
@@ -82,13 +80,17 @@ impl Transactor {
             ),
             false => None,
         };
+
+        // Checked after the last wait, during which the permission may have ended.
         check_serving(&self.control)?;
         self.grant.check(&self.control)?;
+
         let outcome = self.replicas.transact(Arc::clone(transaction));
         let outcome = match &mut batch {
             Some(batch) => batch.decide(transaction, outcome).await,
             None => outcome.await,
         };
+
         match outcome {
             // Only a faulty peer sends too few.
             Ok(results) if results.len() < transaction.operations().len() => Err(
@@ -118,6 +120,7 @@ pub fn transaction_of(
     let estimate = operations.iter().filter(returns_bytes).count() * RESULT_BYTES_ESTIMATE;
     let body = TransactionBody::Operations(operations);
     let answer_bytes_max = estimate.max(UNCOUNTED_BYTES_MAX);
+
     Arc::new(Transaction {
         partition,
         once,
@@ -147,6 +150,7 @@ pub(super) fn with_failed_items(
     let ApiError::Write(WriteError::ConditionFailed(items)) = error else {
         return error;
     };
+
     let mut failed = Vec::new();
     push_list(&mut failed, &items, |out, item| {
         out.extend_from_slice(br#"{"pk":"#);
@@ -167,6 +171,7 @@ pub(super) fn with_failed_items(
         push_expiry(out, item.expiry);
         out.push(b'}');
     });
+
     let (_, problem) = name_and_problem(
         items
             .first()
@@ -194,83 +199,10 @@ fn is_batch(transaction: &Transaction) -> bool {
             let mut actions = operations
                 .iter()
                 .filter_map(|operation| operation.action.as_ref());
-            matches!(actions.next(), Some(ItemAction::Requeue { .. })) || actions.next().is_some()
+            let is_requeue = matches!(actions.next(), Some(ItemAction::Requeue { .. }));
+            let has_second_action = actions.next().is_some();
+            is_requeue || has_second_action
         }
         TransactionBody::Take(query) => matches!(query.kind, TakeKind::Lease { .. }),
-    }
-}
-
-// The id by which the copies of one request get one outcome.
-//
-// ```text
-// id  =  Unix milliseconds in decimal ‖ "-" ‖ random hex digits
-// ```
-//
-// Replicas store the id's hash and the fingerprint, and every node must compute the same ones.
-
-/// Reads the id of a request, if it has one. It is scoped to the access key and the partition, so
-/// nobody else can use it up or learn its outcome. `content` is all that decides what the request
-/// does. The signature is no part of it, because each copy is signed anew.
-pub(super) fn idempotency(
-    id: Option<&str>,
-    key: KeyId,
-    partition: PartitionHash,
-    content: &[&[u8]],
-) -> Result<Option<Idempotency>, ApiError> {
-    let Some(id) = id else { return Ok(None) };
-    let (time_ms, random) = split(id).ok_or(ApiError::RequestId)?;
-    if time_ms > cluster_now().0.saturating_add(REQUEST_ID_AHEAD_MS_MAX) {
-        return Err(ApiError::RequestIdTooNew);
-    }
-    let key = key.to_string();
-    let hash = hash_of(&[key.as_bytes(), &partition.0, random.as_bytes()]);
-    Ok(Some(Idempotency {
-        id: TransactionId { time_ms, hash },
-        fingerprint: hash_of(content),
-    }))
-}
-
-/// How long a request may still wait, so that its last attempt comes before its id expires.
-pub(super) fn wait_ms_max(once: Idempotency) -> u64 {
-    once.id
-        .time_ms
-        .saturating_add(OUTCOME_KEPT_MS - REQUEST_ID_MARGIN_MS)
-        .saturating_sub(cluster_now().0)
-}
-
-fn split(id: &str) -> Option<(u64, &str)> {
-    let (time, random) = id.split_once('-')?;
-    let is_random = REQUEST_ID_DIGITS.contains(&random.len())
-        && random.bytes().all(|byte| byte.is_ascii_hexdigit());
-    (is_random && !time.starts_with('+')).then_some((time.parse().ok()?, random))
-}
-
-/// The beginning of the SHA-256 of the parts, each after its length.
-fn hash_of<const BYTES: usize>(parts: &[&[u8]]) -> [u8; BYTES] {
-    let mut hasher = Sha256::new();
-    for part in parts {
-        hasher.update((part.len() as u64).to_be_bytes());
-        hasher.update(part);
-    }
-    let hash: [u8; 32] = hasher.finalize().into();
-    std::array::from_fn(|at| hash[at])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_hashes_of_a_request_never_change() {
-        let id = format!("7-{}", "a".repeat(24));
-        let key = KeyId::from_random([1; 12]);
-        let once = idempotency(Some(&id), key, PartitionHash([2; 16]), &[b"Take", b"{}"])
-            .unwrap()
-            .unwrap();
-        assert_eq!(
-            (once.id.time_ms, &*hex::encode(once.id.hash)),
-            (7, "5938ef32af619ac36626885157883231")
-        );
-        assert_eq!(hex::encode(once.fingerprint), "4704e0ccd115bf05");
     }
 }

@@ -82,6 +82,7 @@ fn push_headers(
             return Err(MalformedPart::SignedHeaders.into());
         }
         previous = name;
+
         out.extend_from_slice(name.as_bytes());
         let mut separator = b':';
         for field in headers.fields.iter_mut().filter(|field| field.name == name) {
@@ -89,7 +90,8 @@ fn push_headers(
             push_value(out, field);
             separator = b',';
         }
-        if separator == b':' {
+        let is_absent = separator == b':';
+        if is_absent {
             return Err(SigV4Error::AbsentSignedHeader {
                 name: name.to_owned(),
             });

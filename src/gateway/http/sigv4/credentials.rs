@@ -143,6 +143,7 @@ fn authorization_fields(header: &[u8]) -> Result<[&str; 3], MalformedPart> {
     if algorithm != ALGORITHM {
         return Err(MalformedPart::Algorithm);
     }
+
     let mut credential = None;
     let mut signed_headers = None;
     let mut signature = None;
@@ -161,6 +162,7 @@ fn authorization_fields(header: &[u8]) -> Result<[&str; 3], MalformedPart> {
             return Err(MalformedPart::Fields);
         }
     }
+
     match (credential, signed_headers, signature) {
         (Some(credential), Some(signed_headers), Some(signature)) => {
             Ok([credential, signed_headers, signature])

@@ -7,7 +7,8 @@
 use super::canonical::CanonicalParts;
 use super::credentials::Claim;
 use super::error::SigV4Error;
-use super::head::{BodyHash, HeaderSource, Headers, RequestHead, UNSIGNED_PAYLOAD, hashing};
+use super::head::{HeaderSource, Headers, RequestHead};
+use super::payload::{BodyHash, UNSIGNED_PAYLOAD, hashing};
 use super::query::CanonicalQuery;
 use super::signing_key::{Proof, SigningKey, signing_key};
 use super::verifier::{SignerKey, VerifierConfig, session_token, signer};
@@ -87,6 +88,7 @@ pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
     let key_id = claim.key_id_in_scope(region)?;
     let key = lookup(key_id);
     let session_token = session_token(&headers, &query)?;
+
     let key_for =
         |session_token| signing_key(&signer(key.as_ref(), key_id, &claim, region, session_token));
     let holds_with = |signing_key: &SigningKey, canonical: &[u8], payload_hashes: &[&[u8]]| {
@@ -101,15 +103,17 @@ pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
             key: signing_key.clone(),
             signature: *signature,
         };
-        payload_hashes
+        // Computed for an unknown key too, so that the time does not reveal which keys exist.
+        let is_right = payload_hashes
             .iter()
-            .any(|hash| proof.holds_for(hash, &mut Vec::new()))
-            && key.is_some()
+            .any(|hash| proof.holds_for(hash, &mut Vec::new()));
+        is_right && key.is_some()
     };
     let signing_key = key_for(session_token.as_deref());
     let holds = |canonical: &[u8], payload_hashes: &[&[u8]]| {
         holds_with(&signing_key, canonical, payload_hashes)
     };
+
     let signed_headers = &claim.signed_headers;
     let mut canonical = Vec::new();
     let parts = CanonicalParts {
@@ -126,6 +130,7 @@ pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
         None if claim.expires_s.is_some() => vec![body_hash.as_bytes(), UNSIGNED_PAYLOAD],
         None => vec![body_hash.as_bytes()],
     };
+
     if session_token.is_some() && holds_with(&key_for(None), &canonical, &payload_hashes) {
         return Ok(Mismatch::StraySessionToken);
     }
@@ -135,6 +140,7 @@ pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
     if holds(&with_line(&canonical, "/", head.raw_path), &payload_hashes) {
         return Ok(Mismatch::PathEncodedOnce);
     }
+
     let arrived = first_value(&headers, "host").unwrap_or_default().to_owned();
     let mut candidates = ORIGINAL_HOST_HEADERS
         .iter()

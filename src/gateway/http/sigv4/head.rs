@@ -1,10 +1,7 @@
 //! The part of a request that a signature covers, borrowed from whatever HTTP library received it.
 
-use super::encode::hex_32;
 use super::error::SigV4Error;
-use ring::digest;
 use smallvec::SmallVec;
-use std::sync::LazyLock;
 
 /// The head of a request, exactly as it came over the wire: nothing decoded, nothing normalised.
 #[derive(Debug, Clone, Copy)]
@@ -77,109 +74,31 @@ impl<'a> Headers<'a> {
         };
         let mut host = None;
         let mut repeated = None;
+
         source.visit(|name, value| {
+            all.fields.push(Field {
+                name,
+                value,
+                is_signed: false,
+            });
+
             let (slot, known) = match name {
                 "authorization" => (&mut all.authorization, "authorization"),
                 "host" => (&mut host, "host"),
                 "x-amz-content-sha256" => (&mut all.payload_hash, "x-amz-content-sha256"),
                 "x-amz-date" => (&mut all.date, "x-amz-date"),
                 "x-amz-security-token" => (&mut all.session_token, "x-amz-security-token"),
-                _ => {
-                    return all.fields.push(Field {
-                        name,
-                        value,
-                        is_signed: false,
-                    });
-                }
+                _ => return,
             };
             if slot.replace(value).is_some() {
                 repeated = Some(known);
             }
-            all.fields.push(Field {
-                name,
-                value,
-                is_signed: false,
-            });
         });
+
         match (repeated, host) {
             (Some(name), _) => Err(SigV4Error::RepeatedHeader { name }),
             (None, None) => Err(SigV4Error::MissingHeader { name: "host" }),
             (None, Some(_)) => Ok(all),
         }
-    }
-}
-
-// The payload hash that a signature covers.
-
-pub(super) const UNSIGNED_PAYLOAD: &[u8] = b"UNSIGNED-PAYLOAD";
-
-/// The hash that every request without a body states.
-static EMPTY_SHA256: LazyLock<[u8; 32]> = LazyLock::new(|| bytes_of(hashing(&[]).finish()));
-
-/// The SHA-256 of a body.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BodyHash(pub(super) [u8; 32]);
-
-impl BodyHash {
-    /// Hashes the whole body.
-    pub fn of(body: &[u8]) -> BodyHash {
-        BodyHash(if body.is_empty() {
-            *EMPTY_SHA256
-        } else {
-            bytes_of(hashing(body).finish())
-        })
-    }
-}
-
-/// The state of SHA-256 after `prefix`. Signatures use `ring` and not `sha2`, because it has
-/// assembly also for processors without SHA instructions.
-pub(super) fn hashing(prefix: &[u8]) -> digest::Context {
-    let mut context = digest::Context::new(&digest::SHA256);
-    context.update(prefix);
-    context
-}
-
-pub(super) fn bytes_of(sha256: impl AsRef<[u8]>) -> [u8; 32] {
-    sha256.as_ref().try_into().expect("SHA-256 has 32 bytes")
-}
-
-/// The check that remains once the body has arrived. The body must not be parsed before it passes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[must_use = "the body is not trusted before it is checked"]
-pub enum PayloadCheck {
-    /// The body must have this SHA-256.
-    Sha256([u8; 32]),
-    /// The signature does not cover the body.
-    Unsigned,
-}
-
-impl PayloadCheck {
-    /// Checks the whole body.
-    ///
-    /// # Errors
-    /// [`SigV4Error::PayloadMismatch`] if it is not the body that was signed.
-    pub fn check(&self, body: &[u8]) -> Result<(), SigV4Error> {
-        let Self::Sha256(signed) = self else {
-            return Ok(());
-        };
-        // The sender knows both hashes, so the comparison need not take constant time.
-        if BodyHash::of(body).0 == *signed {
-            Ok(())
-        } else {
-            Err(SigV4Error::PayloadMismatch)
-        }
-    }
-
-    /// Parses the value of `x-amz-content-sha256`. Also returns its text for the canonical request.
-    pub(super) fn parse(header: &[u8]) -> Result<(Self, &[u8]), SigV4Error> {
-        let text = header.trim_ascii();
-        if text == UNSIGNED_PAYLOAD {
-            return Ok((Self::Unsigned, text));
-        }
-        if text.starts_with(b"STREAMING-") {
-            return Err(SigV4Error::StreamingPayload);
-        }
-        let digest = hex_32(text).ok_or(SigV4Error::InvalidPayloadHash)?;
-        Ok((Self::Sha256(digest), text))
     }
 }

@@ -26,6 +26,7 @@ mod diagnosis;
 mod encode;
 mod error;
 mod head;
+mod payload;
 mod query;
 mod signing_key;
 #[cfg(test)]
@@ -35,7 +36,8 @@ mod verifier;
 pub use diagnosis::{Mismatch, claimed_date_s, claimed_key_id, diagnose};
 pub(crate) use encode::escapes_are_complete;
 pub use error::{MalformedPart, SigV4Error};
-pub use head::{BodyHash, HeaderSource, PayloadCheck, RequestHead};
+pub use head::{HeaderSource, RequestHead};
+pub use payload::{BodyHash, PayloadCheck};
 pub use signing_key::{Authenticated, Unproven, session_secret};
 pub use verifier::{Authentication, SignerKey, VerifierConfig, authenticate};
 

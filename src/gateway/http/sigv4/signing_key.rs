@@ -8,7 +8,7 @@ use super::SIGNING_KEY_SLOTS;
 use super::credentials::{ALGORITHM, AmzDate, SERVICE, TERMINATOR};
 use super::encode::push_hex;
 use super::error::SigV4Error;
-use super::head::{BodyHash, PayloadCheck, bytes_of};
+use super::payload::{BodyHash, PayloadCheck, bytes_of};
 use ring::{digest, hmac};
 use std::cell::RefCell;
 use subtle::ConstantTimeEq;
@@ -159,7 +159,7 @@ impl Proof<'_> {
             SERVICE,
             &bytes_of(canonical.finish()),
         );
-        // Words, because the comparison of each element passes an optimisation barrier.
+        // Compared as words, not bytes, because each element passes an optimisation barrier.
         let words =
             |bytes: [u8; 32]| [0, 1, 2, 3].map(|at| u64::from_ne_bytes(bytes.as_chunks().0[at]));
         bool::from(words(self.key.sign(buffer)).ct_eq(&words(self.signature)))

@@ -3,7 +3,8 @@
 use super::canonical::{CanonicalParts, check_all_signed};
 use super::credentials::Claim;
 use super::error::SigV4Error;
-use super::head::{HeaderSource, Headers, PayloadCheck, RequestHead, UNSIGNED_PAYLOAD, hashing};
+use super::head::{HeaderSource, Headers, RequestHead};
+use super::payload::{PayloadCheck, UNSIGNED_PAYLOAD, hashing};
 use super::query::{CanonicalQuery, parameter};
 use super::signing_key::{Authenticated, Proof, Signer, Unproven, signing_key};
 use super::{SCRATCH_BYTES_KEPT_MAX, SESSION_TOKEN_BYTES_MAX};
@@ -95,14 +96,16 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
         )),
         signature: claim.signature,
     };
+
     // If no payload hash is stated, try an unsigned payload first, because that needs no body.
     let (payload, payload_hash) = stated.unwrap_or((PayloadCheck::Unsigned, UNSIGNED_PAYLOAD));
-    let may_be_unsigned = stated.is_some() || claim.expires_s.is_some();
+    let head_can_prove = stated.is_some() || claim.expires_s.is_some();
     // The canonical request is no longer needed, so its buffer is reused.
     let is_right = proof.holds_for(payload_hash, &mut scratch.canonical);
+
     let url_expires_s = claim.url_expires_s();
     match key {
-        Some(key) if is_right && may_be_unsigned => Ok(Authentication::Proven(Authenticated {
+        Some(key) if is_right && head_can_prove => Ok(Authentication::Proven(Authenticated {
             key,
             session_token,
             url_expires_s,

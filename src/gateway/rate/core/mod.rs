@@ -1,6 +1,9 @@
 //! The leaky buckets of all keys and users that are in debt. Times count from any fixed moment.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod leaky_bucket;
+
+use leaky_bucket::LeakyBucket;
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 use troupe_base::account::Account;
@@ -170,8 +173,8 @@ impl RateCore {
                     (Measure::Bytes, 0),
                     (Measure::Reserve, 0),
                 ];
-                // Other batches may have been admitted with it. Its own request explains only a
-                // short wait.
+                // Several batches may have been admitted at once. The charge for this request alone
+                // causes only a short wait, so a longer one is the debt of another batch.
                 let exceeded = wait(Measure::Requests, 0, Some(0));
                 return exceeded
                     .filter(|exceeded| exceeded.wait > 2 * BURST)
@@ -181,6 +184,8 @@ impl RateCore {
             Usage::Response(bytes) => (None, bytes, Some(0)),
             Usage::Slice { bytes, headroom } => (None, bytes, Some(headroom)),
         };
+
+        // A small body that would have to wait may use the reserve instead.
         let mut for_bytes = wait(Measure::Bytes, bytes, headroom);
         let mut reserved = 0;
         if let Some(exceeded) = for_bytes
@@ -193,12 +198,16 @@ impl RateCore {
                 ..exceeded
             });
         }
+
         let for_calls = calls.and_then(|measure| wait(measure, 0, Some(0)));
-        for_calls
+        let longest = for_calls
             .into_iter()
             .chain(for_bytes)
-            .max_by_key(|exceeded| exceeded.wait)
-            .map_or(Ok(()), Err)?;
+            .max_by_key(|exceeded| exceeded.wait);
+        if let Some(exceeded) = longest {
+            return Err(exceeded);
+        }
+
         let call = calls.map_or((Measure::Requests, 0), |measure| (measure, 1));
         Ok([call, (Measure::Bytes, bytes), (Measure::Reserve, reserved)])
     }
@@ -261,176 +270,15 @@ impl RateCore {
             }
             backlog_ns > 0
         });
+
         if let Some(excess) = users.len().checked_sub(DEBTORS_MAX / 2) {
             for (_, name) in users.select_nth_unstable(excess).0 {
                 self.buckets.remove(name);
             }
         }
+
         self.sweep_at =
             self.buckets.len() + self.buckets.len().clamp(DEBTORS_MAX / 64, DEBTORS_MAX / 2);
-    }
-}
-
-#[cfg(test)]
-mod tests;
-
-// A leaky bucket whose drain is shared fairly: generalised processor sharing (Parekh, Gallager
-// 1993), in two levels.
-//
-// What an account uses becomes its debt. Half of the rate pays off the key's own credentials, and
-// half pays off its users in equal parts. A part that is not needed goes to the others.
-
-/// Debts count billionths of a request or byte, so that a rate times nanoseconds is a debt.
-const UNIT: u128 = 1_000_000_000;
-
-#[derive(Debug)]
-struct LeakyBucket {
-    per_second: NonZeroU64,
-    drained_at: Duration,
-    own_debt: u128,
-    /// What would have been paid off for a user who was always in debt.
-    virtual_time: u128,
-    /// The virtual time at which the debt of each user ends.
-    ends: BTreeMap<Account, u128>,
-    by_end: BTreeSet<(u128, Account)>,
-}
-
-impl LeakyBucket {
-    fn new(now: Duration, per_second: NonZeroU64) -> LeakyBucket {
-        let (ends, by_end) = Default::default();
-        LeakyBucket {
-            per_second,
-            drained_at: now,
-            own_debt: 0,
-            virtual_time: 0,
-            ends,
-            by_end,
-        }
-    }
-
-    fn drain(&mut self, now: Duration) {
-        let paid = now
-            .saturating_sub(self.drained_at)
-            .as_nanos()
-            .saturating_mul(self.rate());
-        self.drained_at = self.drained_at.max(now);
-        let own = self.own_debt.min(paid / 2);
-        let unused = self.pay_users(paid - own);
-        self.own_debt = self.own_debt.saturating_sub(own + unused);
-        debug_assert_eq!(
-            self.ends.len(),
-            self.by_end.len(),
-            "each debtor is in both orders"
-        );
-        debug_assert!(
-            self.by_end
-                .first()
-                .is_none_or(|(end, _)| *end > self.virtual_time),
-            "paid debts are dropped"
-        );
-    }
-
-    /// How long `account` has to wait until its debt is `headroom` below the allowed one, or paid.
-    fn wait(&self, account: Account, headroom: u64) -> Duration {
-        let users = self.ends.len() as u128;
-        let (debt, sharers) = match self.ends.get(&account) {
-            Some(end) => (end - self.virtual_time, self.sharers_of_user()),
-            // Otherwise ever new users would exceed the rate together, with one request each.
-            None if account.is_user() => {
-                return if users < self.rate() {
-                    Duration::ZERO
-                } else {
-                    BURST
-                };
-            }
-            None => (self.own_debt, if users > 0 { 2 } else { 1 }),
-        };
-        let allowed = (BURST.as_nanos() * self.rate() / sharers)
-            .saturating_sub((1 + u128::from(headroom)) * UNIT);
-        self.time_to_pay(debt.saturating_sub(allowed), sharers)
-    }
-
-    /// How long `account` has to wait until few enough users owe about `amount`. This bounds what
-    /// new users can take together, and with it the number of large debts. Much larger debts do not
-    /// count, so they lock nobody out.
-    fn wait_for_similar(&self, account: Account, amount: u64) -> Duration {
-        let fitting = self
-            .per_second
-            .get()
-            .checked_div(amount)
-            .and_then(|count| usize::try_from(count).ok());
-        let places = fitting.unwrap_or(usize::MAX).max(SIMILAR_DEBTORS_MAX);
-        if !account.is_user() || self.ends.len() < places {
-            return Duration::ZERO;
-        }
-        let debt = u128::from(amount) * UNIT;
-        let low = self.virtual_time + debt / SIMILAR_FACTOR;
-        let high = self.virtual_time + debt * SIMILAR_FACTOR;
-        let last = self
-            .by_end
-            .range((low, account)..(high, account))
-            .nth_back(places - 1);
-        last.map_or(Duration::ZERO, |(end, _)| {
-            self.time_to_pay(end - low, self.sharers_of_user())
-        })
-    }
-
-    fn charge(&mut self, account: Account, amount: u64) {
-        let debt = u128::from(amount) * UNIT;
-        if !account.is_user() {
-            self.own_debt += debt;
-            return;
-        }
-        let end = self.ends.entry(account).or_insert(self.virtual_time);
-        self.by_end.remove(&(*end, account));
-        *end += debt;
-        self.by_end.insert((*end, account));
-        if self.ends.len() > DEBTORS_MAX {
-            self.remove_smallest();
-        }
-    }
-
-    /// The nanoseconds in which the whole rate pays off all debts. At zero it is as good as a new
-    /// bucket.
-    fn backlog_ns(&self) -> u128 {
-        let users: u128 = self.ends.values().map(|end| end - self.virtual_time).sum();
-        (self.own_debt + users).div_ceil(self.rate())
-    }
-
-    fn rate(&self) -> u128 {
-        self.per_second.get().into()
-    }
-
-    /// A user in debt gets the rate divided by this.
-    fn sharers_of_user(&self) -> u128 {
-        self.ends.len() as u128 * if self.own_debt > 0 { 2 } else { 1 }
-    }
-
-    /// It assumes that the number of debtors stays as it is.
-    fn time_to_pay(&self, debt: u128, sharers: u128) -> Duration {
-        let nanos = debt.saturating_mul(sharers).div_ceil(self.rate());
-        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
-    }
-
-    /// Returns what the users did not need of `amount`.
-    fn pay_users(&mut self, mut amount: u128) -> u128 {
-        while let Some(&(end, _)) = self.by_end.first() {
-            let users = self.ends.len() as u128;
-            let each = (end - self.virtual_time).min(amount / users);
-            self.virtual_time += each;
-            amount -= each * users;
-            if self.virtual_time < end {
-                break;
-            }
-            self.remove_smallest();
-        }
-        amount
-    }
-
-    fn remove_smallest(&mut self) {
-        if let Some((_, account)) = self.by_end.pop_first() {
-            self.ends.remove(&account);
-        }
     }
 }
 
@@ -441,13 +289,6 @@ const BURST: Duration = Duration::from_secs(1);
 /// key. Each takes about 200 bytes. Beyond it, the smallest debts are forgiven.
 const DEBTORS_MAX: usize = if cfg!(test) { 64 } else { 1 << 16 };
 
-/// Users of a key who may owe similar amounts of bytes, if those add up to more than a second's
-/// worth. Beyond it, a request of that size gets 429, and a response is slowed down.
-const SIMILAR_DEBTORS_MAX: usize = 3;
-
-/// Amounts are similar if they differ by at most this factor.
-const SIMILAR_FACTOR: u128 = 4;
-
 /// Small requests and responses may use a rate of bytes divided by this, whatever their account
 /// owes.
 const RESERVE_DIVISOR: u64 = 4;
@@ -457,3 +298,6 @@ const SMALL_BYTES_MAX: u64 = 4 << 10;
 
 /// The least that a body takes from the reserve, so that a debtor cannot start reads without end.
 const SMALL_BYTES_MIN: u64 = 100;
+
+#[cfg(test)]
+mod tests;

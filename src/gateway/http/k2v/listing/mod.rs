@@ -46,6 +46,7 @@ impl Listing {
     pub fn range(&self) -> Result<KeyRange, ListingError> {
         let mut range = KeyRange::prefix(self.prefix.as_deref().unwrap_or_default());
         range.descending = self.reverse;
+
         if let Some(start) = &self.start {
             let prefix = self.prefix.as_deref().unwrap_or_default();
             if !start.starts_with(prefix) {
@@ -61,6 +62,7 @@ impl Listing {
                 range.low = start;
             }
         }
+
         if let Some(end) = &self.end {
             let end = end.as_bytes();
             if self.reverse {
@@ -69,6 +71,7 @@ impl Listing {
                 range.high = lower_high(range.high, end);
             }
         }
+
         Ok(shorten(range, KEY_BYTES_MAX))
     }
 

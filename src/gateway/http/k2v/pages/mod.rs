@@ -61,7 +61,9 @@ pub(crate) async fn next_page(
                 }
             }
         };
+
         match end {
+            // What is written so far needs this share, so it is sent before the large item is read.
             Err(ReadError::TooLarge(_)) if out.len() > UNCOUNTED_BYTES_MAX => {
                 return Ok((PageEnd::More, share));
             }

@@ -1,0 +1,98 @@
+//! The responses that wait for a budget: for a turn to open an estimate, and for room.
+//!
+//! Each waiter is a request, so the connection limit bounds their number.
+
+use super::limits::ESTIMATES_MAX;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::oneshot;
+use troupe_base::account::{Account, FairQueue};
+
+#[derive(Debug, Default)]
+pub(super) struct Waiters(Mutex<WaitersState>);
+
+#[derive(Debug, Default)]
+struct WaitersState {
+    open_estimates: usize,
+    for_turn: FairQueue<oneshot::Sender<EstimateTurn>>,
+    /// The length and the front of each account's line. Only the front asks for room, so an account
+    /// that has none takes few turns.
+    for_room: BTreeMap<Account, (usize, Arc<tokio::sync::Mutex<()>>)>,
+}
+
+/// The right to have an estimate open. It passes to the next waiter on drop.
+#[derive(Debug)]
+pub(super) struct EstimateTurn(Arc<Waiters>);
+
+/// A place among the responses of one account that wait for room.
+pub(super) struct PlaceInLine<'w> {
+    waiters: &'w Waiters,
+    account: Account,
+    pub(super) front: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Waiters {
+    pub(super) async fn turn(self: &Arc<Waiters>, account: Account) -> Option<EstimateTurn> {
+        let granted = {
+            let mut state = self.lock();
+            if state.open_estimates < ESTIMATES_MAX {
+                state.open_estimates += 1;
+                return Some(EstimateTurn(Arc::clone(self)));
+            }
+            let (sender, granted) = oneshot::channel();
+            state.for_turn.push(Some(account), sender);
+            granted
+        };
+        granted.await.ok()
+    }
+
+    pub(super) fn has_line(&self, account: Account) -> bool {
+        self.lock().for_room.contains_key(&account)
+    }
+
+    pub(super) fn join_line(&self, account: Account) -> PlaceInLine<'_> {
+        let mut state = self.lock();
+        let (length, front) = state.for_room.entry(account).or_default();
+        *length += 1;
+        PlaceInLine {
+            waiters: self,
+            account,
+            front: Arc::clone(front),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, WaitersState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for PlaceInLine<'_> {
+    fn drop(&mut self) {
+        let mut state = self.waiters.lock();
+        match state.for_room.get_mut(&self.account) {
+            Some((length @ 2.., _)) => *length -= 1,
+            Some(_) | None => _ = state.for_room.remove(&self.account),
+        }
+    }
+}
+
+impl Drop for EstimateTurn {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        let next =
+            std::iter::from_fn(|| state.for_turn.pop()).find(|(_, waiter)| !waiter.is_closed());
+        debug_assert!(
+            next.is_none() || state.open_estimates == ESTIMATES_MAX,
+            "none waits beside a free turn"
+        );
+        if next.is_none() {
+            state.open_estimates -= 1;
+        }
+
+        // If the waiter has just gone, its turn is dropped here, which takes the lock again.
+        drop(state);
+        if let Some((_, waiter)) = next {
+            let _ = waiter.send(EstimateTurn(Arc::clone(&self.0)));
+        }
+    }
+}
