@@ -1,20 +1,15 @@
 //! A client of Garage's admin API, version 2.
 
+use crate::cors::WireRule;
+use crate::endpoint::Endpoint;
 use crate::error::GarageError;
-use crate::limits::{
-    BODY_BYTES_MAX, CALL_TIMEOUT, CALLS_MAX, INFO_PAGE_ENTRIES, PAGE_ENTRIES, QUOTED_CHARS_MAX,
-};
+use crate::limits::{BODY_BYTES_MAX, INFO_PAGE_ENTRIES, PAGE_ENTRIES, QUOTED_CHARS_MAX};
 use crate::plan::{GarageBucket, GarageKey, Grants, KeySummary};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
-use object_store::aws::{AwsAuthorizer, AwsCredential};
-use object_store::client::HttpRequestBody;
-use reqwest::redirect::Policy;
-use reqwest::{Client, Url};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::time::Duration;
 use tokio::time::timeout;
 use troupe_control::{CorsRule, Permissions};
@@ -221,14 +216,18 @@ impl GarageAdmin {
                 let mut query = vec![("limit", limit_text.as_str())];
                 query.extend(offset.as_deref().map(|id| ("offset", id)));
                 let body = self.send(call, &query, None).await?;
+
                 bytes += body.len();
                 if bytes > BODY_BYTES_MAX {
-                    // A node would refuse so many, and with them the round's revocations.
+                    // A node would refuse so many entries, and with them the round's revocations.
                     entries.clear();
                     return Err(GarageError::TooLong(call));
                 }
+
                 let page: Vec<W> = parse(call, &body)?;
                 let length = page.len();
+                // Only the first entry of a page may be known already. More mean that Garage has
+                // ignored the offset.
                 let count_min = entries.len().saturating_sub(1) + length;
                 entries.extend(
                     page.into_iter()
@@ -243,6 +242,7 @@ impl GarageAdmin {
                 }
             }
         };
+
         let gap = match timeout(time, pages).await {
             Ok(read) => read.err(),
             Err(_) => Some(GarageError::Unreachable {
@@ -364,205 +364,4 @@ struct WorkersByNode {
 struct Worker {
     name: String,
     queue_length: Option<u64>,
-}
-
-// Garage's CORS rules. Before version 2.3 only S3 shows them, and only to an owner of the bucket.
-
-const CALL: &str = "GetBucketCors";
-
-/// The S3 port of a Garage.
-pub struct GarageS3 {
-    endpoint: Endpoint,
-    region: String,
-}
-
-impl GarageS3 {
-    /// Checks the form of both arguments, and makes no call.
-    pub fn new(url: &str, region: &str) -> Result<GarageS3, GarageError> {
-        if !region.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(GarageError::Setting(
-                "Garage's region is `s3_region` of its configuration, such as `garage`",
-            ));
-        }
-        Ok(GarageS3 {
-            endpoint: Endpoint::new(url)?,
-            region: region.to_owned(),
-        })
-    }
-
-    pub(crate) async fn cors_rules(
-        &self,
-        bucket: &str,
-        key_id: &str,
-        secret: &str,
-    ) -> Result<Vec<CorsRule>, GarageError> {
-        let url = self.endpoint.url(bucket, &[("cors", "")]);
-        let owner = AwsCredential {
-            key_id: key_id.to_owned(),
-            secret_key: secret.to_owned(),
-            token: None,
-        };
-        let signed = http::Request::get(url.as_str())
-            .body(HttpRequestBody::empty())
-            .ok()
-            .and_then(|mut request| {
-                AwsAuthorizer::new(&owner, "s3", &self.region)
-                    .try_authorize(&mut request, None)
-                    .ok()?;
-                Some(request.into_parts().0.headers)
-            });
-        let (status, body) = self
-            .endpoint
-            .send(
-                CALL,
-                url,
-                signed.ok_or(GarageError::Malformed("ListBuckets"))?,
-                None,
-            )
-            .await?;
-        match (status, quick_xml::de::from_reader(body.as_slice())) {
-            (204 | 404, _) if body.is_empty() => Ok(Vec::new()),
-            (404, Ok(Answer::Error { code })) if code == "NoSuchCORSConfiguration" => {
-                Ok(Vec::new())
-            }
-            (200, Ok(Answer::Rules { rules })) => Ok(rules.into_iter().map(Into::into).collect()),
-            (_, Ok(Answer::Error { code })) => Err(GarageError::Refused {
-                call: CALL,
-                status,
-                code: code.chars().take(QUOTED_CHARS_MAX).collect(),
-            }),
-            _ => Err(GarageError::Malformed(CALL)),
-        }
-    }
-}
-
-#[derive(Deserialize)]
-enum Answer {
-    #[serde(rename = "CORSConfiguration")]
-    Rules {
-        #[serde(default, rename = "CORSRule")]
-        rules: Vec<WireRule>,
-    },
-    Error {
-        #[serde(rename = "Code")]
-        code: String,
-    },
-}
-
-/// A rule in S3's XML, and in the JSON of the admin API.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct WireRule {
-    #[serde(rename = "ID")]
-    id: Option<String>,
-    allowed_origin: Vec<String>,
-    allowed_method: Vec<String>,
-    allowed_header: Vec<String>,
-    expose_header: Vec<String>,
-    max_age_seconds: Option<i64>,
-}
-
-impl From<WireRule> for CorsRule {
-    fn from(rule: WireRule) -> CorsRule {
-        CorsRule {
-            id: rule.id,
-            allowed_origins: rule.allowed_origin,
-            allowed_methods: rule.allowed_method,
-            allowed_headers: rule.allowed_header,
-            expose_headers: rule.expose_header,
-            max_age_seconds: rule
-                .max_age_seconds
-                .map(|seconds| u32::try_from(seconds.max(0)).unwrap_or(u32::MAX)),
-        }
-    }
-}
-
-/// A header of all answers of Troupe's admin API, which would otherwise pass for Garage's.
-pub const TROUPE_HEADER: &str = "x-troupe-admin";
-
-struct Endpoint {
-    base: Url,
-    client: Client,
-}
-
-impl Endpoint {
-    fn new(url: &str) -> Result<Endpoint, GarageError> {
-        let is_plain = |url: &Url| {
-            matches!(url.scheme(), "http" | "https")
-                && !url.authority().contains('@')
-                && url.query().is_none()
-        };
-        let base = Url::parse(url).ok().filter(is_plain).ok_or(GarageError::Setting(
-            "an address of Garage is an http or https URL without user or query, such as http://garage:3903",
-        ))?;
-        // It fails only if a provider is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        // Secrets travel both ways, so only the named host is asked.
-        let builder = Client::builder().no_proxy().redirect(Policy::none());
-        let builder = if base.scheme() == "http" {
-            builder.tls_certs_only([])
-        } else {
-            builder
-        };
-        let client = builder
-            .timeout(CALL_TIMEOUT)
-            .pool_max_idle_per_host(CALLS_MAX)
-            .build()
-            .map_err(|_| {
-                GarageError::Setting(
-                    "no certificate authority was found: name a PEM file in SSL_CERT_FILE",
-                )
-            })?;
-        Ok(Endpoint { base, client })
-    }
-
-    fn url(&self, path: &str, query: &[(&str, &str)]) -> Url {
-        let mut url = self.base.clone();
-        url.set_path(&format!(
-            "{}/{path}",
-            self.base.path().trim_end_matches('/')
-        ));
-        for (name, value) in query {
-            url.query_pairs_mut().append_pair(name, value);
-        }
-        url
-    }
-
-    /// Returns the status and the body. A call with a payload is a POST.
-    async fn send(
-        &self,
-        call: &'static str,
-        url: Url,
-        headers: HeaderMap,
-        payload: Option<&'static str>,
-    ) -> Result<(u16, Vec<u8>), GarageError> {
-        let unreachable = |error: reqwest::Error| {
-            let mut cause: &dyn Error = &error;
-            while let Some(source) = cause.source() {
-                cause = source;
-            }
-            GarageError::Unreachable {
-                url: self.base.to_string(),
-                reason: cause.to_string(),
-            }
-        };
-        let request = match payload {
-            Some(payload) => self.client.post(url).body(payload),
-            None => self.client.get(url),
-        };
-        let mut response = request.headers(headers).send().await.map_err(unreachable)?;
-        if response.headers().contains_key(TROUPE_HEADER) {
-            return Err(GarageError::Setting(
-                "an address that should be Garage's is the admin port of a Troupe: correct it",
-            ));
-        }
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
-            if body.len() + chunk.len() > BODY_BYTES_MAX {
-                return Err(GarageError::TooLong(call));
-            }
-            body.extend_from_slice(&chunk);
-        }
-        Ok((response.status().as_u16(), body))
-    }
 }

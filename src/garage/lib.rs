@@ -18,6 +18,8 @@
 //!   slow follower thus cannot undo the work of a faster one, and followers need no leader.
 
 mod admin_api;
+mod cors;
+mod endpoint;
 mod error;
 mod follower;
 pub mod limits;
@@ -28,7 +30,9 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-pub use admin_api::{GarageAdmin, GarageS3, TROUPE_HEADER};
+pub use admin_api::GarageAdmin;
+pub use cors::GarageS3;
+pub use endpoint::TROUPE_HEADER;
 pub use error::GarageError;
 pub use follower::GarageFollower;
 pub use plan::{GarageBucket, GarageKey, GarageState};

@@ -39,6 +39,7 @@ impl Plan {
             grants: BTreeMap::new(),
             plan: Plan::default(),
         };
+
         for (id, bucket) in &garage.buckets {
             if let Err(reason) = planner.bucket(id, bucket) {
                 planner.plan.refusals.push(format!(
@@ -47,6 +48,8 @@ impl Plan {
                 ));
             }
         }
+
+        // A key is revoked if Garage no longer has it, and also if it cannot be imported.
         for (id, key) in garage.keys.iter().chain(&unread_keys(garage, troupe)) {
             match key.as_ref().map(|key| planner.key(id, key)) {
                 Some(Ok(())) => continue,
@@ -55,6 +58,7 @@ impl Plan {
             }
             planner.revoke(id);
         }
+
         planner.aliases(garage);
         planner.plan
     }
@@ -96,6 +100,7 @@ impl Planner<'_> {
     fn bucket(&mut self, id: &str, wanted: &GarageBucket) -> Result<(), Refusal> {
         let id: BucketId = id.parse().map_err(|_| "its id is not 64 hex digits")?;
         let present = self.troupe.bucket(id);
+
         // An id is no secret, so it proves nothing. A restore keeps the mark of an imported bucket.
         if present.is_some() && !self.is_imported(id) {
             return Err(
@@ -103,17 +108,19 @@ impl Planner<'_> {
                     .into(),
             );
         }
-        if present.is_none() && !self.tags.insert(id.0[..BUCKET_TAG_BYTES].to_vec()) {
-            return Err(if self.troupe.bucket_ids.contains(&id) {
-                "it was deleted in Troupe: run `troupe bucket undelete` within a day, or delete it in Garage too".into()
-            } else {
-                "its id begins like that of another bucket: create it anew in Garage".into()
-            });
-        }
         if present.is_none() {
+            let is_tag_free = self.tags.insert(id.0[..BUCKET_TAG_BYTES].to_vec());
+            if !is_tag_free {
+                return Err(if self.troupe.bucket_ids.contains(&id) {
+                    "it was deleted in Troupe: run `troupe bucket undelete` within a day, or delete it in Garage too".into()
+                } else {
+                    "its id begins like that of another bucket: create it anew in Garage".into()
+                });
+            }
             self.plan.others.push(ImportChange::Bucket(id));
         }
         self.plan.buckets.insert(id);
+
         let held = present.map_or(&[][..], |bucket| &bucket.cors_rules);
         if let Some(rules) = wanted.cors_rules.as_deref().filter(|rules| *rules != held) {
             check_cors_rules(rules)
@@ -135,6 +142,7 @@ impl Planner<'_> {
             may_create_buckets,
             ..
         } = *wanted;
+
         if self.troupe.deleted_keys.contains(&id) {
             return Err(
                 "it was deleted in Troupe, which never uses an id again: replace it in Garage"
@@ -147,6 +155,7 @@ impl Planner<'_> {
                 "Troupe has a key of this id with another secret: replace it in Garage".into(),
             );
         }
+
         let imported = present.filter(|_| self.troupe.imported.contains(&Imported::Key(id)));
         // The secret of a key that an operator has disabled may have leaked.
         let own_end = present
@@ -158,10 +167,13 @@ impl Planner<'_> {
                     .into(),
             );
         }
+
+        // An earlier expiry takes access away, so it goes with the revocations.
         let sooner = imported.and_then(|key| expires_ms.filter(|ms| !key.is_expired(*ms)));
         self.plan
             .revocations
             .extend(sooner.map(|ms| ImportChange::Expire(id, ms)));
+
         let held =
             imported.map(|key| (&key.name, sooner.or(key.expires_ms), key.may_create_buckets));
         if held != Some((&name, expires_ms, may_create_buckets)) {
@@ -173,6 +185,7 @@ impl Planner<'_> {
                 may_create_buckets,
             });
         }
+
         self.grant(
             id,
             wanted
@@ -211,6 +224,7 @@ impl Planner<'_> {
         {
             let held = present.map(|key| key.permissions(id)).unwrap_or_default();
             let wanted = grants.get(&id).copied().unwrap_or_default();
+
             // A denial cannot precede the changes that mark its key and its bucket.
             let is_marked = [Imported::Key(key), Imported::Bucket(id)]
                 .iter()
@@ -225,6 +239,7 @@ impl Planner<'_> {
                 .others
                 .extend(without(wanted, held).map(|gained| ImportChange::Allow(key, id, gained)));
         }
+
         self.grants.insert(key, grants);
     }
 
@@ -235,12 +250,11 @@ impl Planner<'_> {
                 .global_aliases
                 .iter()
                 .map(|alias| (None, alias.clone()));
-            for name in global.chain(
-                bucket
-                    .local_aliases
-                    .iter()
-                    .map(|(key, alias)| (Some(*key), alias.clone())),
-            ) {
+            let local = bucket
+                .local_aliases
+                .iter()
+                .map(|(key, alias)| (Some(*key), alias.clone()));
+            for name in global.chain(local) {
                 let target = wanted.remove(&name);
                 let (key, alias) = name;
                 match target {
@@ -254,6 +268,8 @@ impl Planner<'_> {
                 }
             }
         }
+
+        // No bucket of Troupe has the remaining names yet.
         self.plan.others.extend(
             wanted
                 .into_iter()
@@ -285,12 +301,9 @@ impl Planner<'_> {
                     .filter(|key| self.grants.contains_key(key))
                     .map(|key| (Some(key), alias))
             });
-            for (key, text) in bucket
-                .aliases
-                .iter()
-                .map(|alias| (None, alias))
-                .chain(local)
-            {
+
+            let global = bucket.aliases.iter().map(|alias| (None, alias));
+            for (key, text) in global.chain(local) {
                 match text.parse::<Alias>() {
                     Ok(alias) => _ = wanted.insert((key, alias), id),
                     Err(error) => {
@@ -325,13 +338,16 @@ fn unread_keys(
             may_create_buckets,
             grants,
         } = listed.clone();
+
         let held = || {
             key.buckets()
                 .map(|id| (id.to_string(), key.permissions(id)))
                 .collect()
         };
         let mut grants = grants.unwrap_or_else(held);
+        // The grants on buckets that were read are replaced below.
         grants.retain(|id, _| !garage.grants.contains_key(id));
+
         let secret = key.secret.reveal().to_owned();
         let may_create_buckets = may_create_buckets.unwrap_or(key.may_create_buckets);
         Some((
@@ -345,6 +361,7 @@ fn unread_keys(
             }),
         ))
     });
+
     let mut keys: BTreeMap<_, _> = unread.collect();
     for (bucket, grants) in &garage.grants {
         for (id, grant) in grants {
@@ -356,7 +373,7 @@ fn unread_keys(
     keys
 }
 
-/// `None` if nothing is left.
+/// The permissions of `all` that `part` lacks; `None` if there are none.
 fn without(all: Permissions, part: Permissions) -> Option<Permissions> {
     let rest = Permissions {
         read: all.read && !part.read,

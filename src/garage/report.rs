@@ -29,6 +29,7 @@ impl SyncReport {
             troupe.imported.contains(&Imported::Bucket(bucket.id))
                 && !plan.buckets.contains(&bucket.id)
         });
+
         SyncReport {
             changes: plan
                 .decrees()
@@ -84,6 +85,7 @@ pub(crate) fn describe(change: &ImportChange, garage: &GarageState) -> String {
         Some(alias) => format!("bucket {:.16} {alias:?}", id.to_string()),
         None => format!("bucket {:.16}", id.to_string()),
     };
+
     match change {
         ImportChange::Key { id, name, .. } => format!("import key {id} \"{name}\""),
         ImportChange::Expire(id, REVOKED_MS) => format!("revoke key {id}"),

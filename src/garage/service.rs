@@ -156,6 +156,7 @@ impl GarageService {
                     command: Box::new(command),
                 };
             }
+
             let begin = |change| {
                 let line = initiator.begin(SYNC_CALL);
                 line.note("change", describe(change, garage));
@@ -176,6 +177,7 @@ impl GarageService {
                     Err(_) => line.discard(),
                 }
             }
+
             match outcome {
                 Err(ControlError::ImportOutdated) => return Ok(None),
                 outcome => outcome?,

@@ -1,6 +1,7 @@
 //! The import of everything but items.
 
-use crate::admin_api::{GarageAdmin, GarageS3};
+use crate::admin_api::GarageAdmin;
+use crate::cors::GarageS3;
 use crate::error::GarageError;
 use crate::limits::{
     CALLS_MAX, CORS_BYTES_MAX, IMPORT_LIST_TIME, IMPORT_PASSES_MAX, NAMED_BUCKETS_MAX,
@@ -13,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::cluster_time::cluster_now;
 use troupe_control::{CorsRule, KeyId};
 
-/// How the name of the key begins that an import creates for itself. That key is meant to expire.
+/// The prefix of the name of the key that an import creates for itself. That key is meant to
+/// expire.
 pub const IMPORT_KEY_NAME: &str = "troupe garage import from";
 
 /// Imports keys, buckets, aliases, grants and CORS rules. Unlike a follower, it fails if any call
@@ -63,7 +65,8 @@ impl SettingsImport<'_> {
         Ok(report)
     }
 
-    /// Also returns what it refuses. No bucket's owner can make it fail for the others.
+    /// Reads all settings, and also returns what it refuses. Oversized CORS rules of one bucket do
+    /// not fail the import of the others.
     async fn read(&self) -> Result<(GarageState, Vec<String>), GarageError> {
         let Baseline {
             revision,
@@ -71,22 +74,27 @@ impl SettingsImport<'_> {
             buckets: imported,
             ..
         } = Request::Baseline.send(self.troupe).await?;
+
         let listed = self.garage.keys(IMPORT_LIST_TIME).await.whole()?;
         let shares_keys = listed.keys().any(|id| keys.contains(id));
         keys.extend(listed.into_keys());
         let keys = stream::iter(keys)
             .map(|id| async move { self.garage.key(&id).await.map(|key| (id, key)) });
         let keys = keys.buffer_unordered(CALLS_MAX).try_collect().await?;
+
         let mut buckets = self.garage.buckets(IMPORT_LIST_TIME).await.whole()?;
-        if !shares_keys && !imported.is_empty() && !buckets.keys().any(|id| imported.contains(id)) {
+        let shares_buckets = buckets.keys().any(|id| imported.contains(id));
+        if !imported.is_empty() && !shares_keys && !shares_buckets {
             return Err(GarageError::OtherGarage);
         }
+
         let state = GarageState {
             revision,
             keys,
             ..GarageState::default()
         };
         self.check_listed(&state, &buckets).await?;
+
         let owners = &owners(&state);
         let reads = stream::iter(&mut buckets).map(|(id, bucket)| async move {
             let is_small = |rules: &Option<_>| serde_json::to_vec(rules).is_ok_and(|json| json.len() <= CORS_BYTES_MAX);

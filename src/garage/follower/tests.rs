@@ -1,6 +1,7 @@
 //! The order of a follower's calls.
 
 use super::*;
+use crate::limits::NEW_KEYS_AHEAD_MAX;
 use std::time::Duration;
 
 fn sides(imported: usize, keys: usize, buckets: usize) -> (Baseline, GarageState) {
