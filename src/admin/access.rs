@@ -189,6 +189,7 @@ impl PortTokens {
         if self.is_open_to(audience) {
             return Ok(Caller::Reader);
         }
+
         let is_unconfigured =
             !is_metrics && self.admin.is_none() && snapshot.admin_tokens().next().is_none();
         let refusal = |reason| {
@@ -198,18 +199,20 @@ impl PortTokens {
                 reason
             }
         };
+
         let given = bearer(headers).ok_or_else(|| refusal(AdminError::NoToken))?;
         let login = self.identify(given, snapshot, now);
         if let Some(caller) = login.and_then(|login| login.authorise(name, snapshot, now)) {
             return Ok(caller);
         }
+
         let is_about_caller = name == OWN_TOKEN;
-        if (is_metrics || is_about_caller)
-            && self
-                .metrics
+        let is_metrics_token = || {
+            self.metrics
                 .as_ref()
-                .is_some_and(|s| same(s.reveal(), given))
-        {
+                .is_some_and(|token| same(token.reveal(), given))
+        };
+        if (is_metrics || is_about_caller) && is_metrics_token() {
             return Ok(Caller::Reader);
         }
         Err(refusal(AdminError::TokenRefused))

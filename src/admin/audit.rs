@@ -47,6 +47,7 @@ pub(crate) fn begin(
                 .map(|token| token.name.as_str()),
         );
     }
+
     // The nearest proxy appends its client, so the earlier addresses are that client's own claim.
     let forwarded = request.headers().get_all("x-forwarded-for").last();
     let nearest = forwarded.and_then(|list| list.as_bytes().rsplit(|byte| *byte == b',').next());

@@ -3,12 +3,12 @@
 use super::access::Caller;
 use super::dates::rfc3339;
 use super::error::{AdminError, AdminResult};
+use super::unused_fields::check_body;
 use super::{Admin, audit};
 use actix_web::web::Bytes;
 use actix_web::{HttpRequest, HttpResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
@@ -65,13 +65,12 @@ impl AdminCall {
             },
             Caller::Reader => return Err(AdminError::TokenRefused),
         };
+
         let outcome = admin.control.change(command).await;
-        if let (
-            Err(ControlError::StrongerToken),
-            Caller::Token {
+        if let Err(ControlError::StrongerToken) = &outcome
+            && let Caller::Token {
                 scope, expires_ms, ..
-            },
-        ) = (&outcome, &self.caller)
+            } = &self.caller
         {
             let expires = expires_ms
                 .map(|ms| format!(" and an `expiration` of {} at the latest", rfc3339(ms)));
@@ -80,6 +79,7 @@ impl AdminCall {
                 expires: expires.unwrap_or_default(),
             });
         }
+
         outcome?;
         self.audit.note(audit::APPLIED, true);
         Ok(())
@@ -148,60 +148,4 @@ impl AdminCall {
 
 pub(super) fn json(body: &impl Serialize) -> AdminResult {
     Ok(HttpResponse::Ok().json(body))
-}
-
-// Refuses the fields that a call would ignore. A misspelt `capacity` would make a gateway, and a
-// misspelt `dryRun` a real change.
-
-/// Checks a JSON body against what was `parsed` from it. A field that is `null` counts as absent.
-///
-/// Serde's `deny_unknown_fields` refuses nulls, does not work with `flatten`, and can be forgotten.
-pub(super) fn check_body(body: &[u8], parsed: &Value) -> Result<(), AdminError> {
-    let given = match serde_json::from_slice(body) {
-        Ok(given) => given,
-        // The body is empty or not JSON, so it has no fields.
-        Err(_) if parsed.is_null() => return Ok(()),
-        Err(error) => return Err(AdminError::Body(error.to_string())),
-    };
-    first_unused(&given, parsed, "").map_or(Ok(()), |name| {
-        Err(AdminError::Unused {
-            kind: "field",
-            name,
-        })
-    })
-}
-
-/// The path of the first field that parsing dropped. The parser of `given` has bounded its depth.
-fn first_unused(given: &Value, parsed: &Value, path: &str) -> Option<String> {
-    if let Value::Array(elements) = given {
-        return elements
-            .iter()
-            .enumerate()
-            .find_map(|(at, element)| first_unused(element, &parsed[at], path));
-    }
-    given.as_object()?.iter().find_map(|(name, value)| {
-        let path = format!("{path}{name}");
-        match parsed.get(name) {
-            // A CORS rule has several spellings, and refuses unknown fields itself.
-            Some(_) if path == "corsRules" => None,
-            Some(parsed) => first_unused(value, parsed, &format!("{path}.")),
-            None => (!asks_for_nothing(&path, value)).then_some(path),
-        }
-    })
-}
-
-fn asks_for_nothing(path: &str, value: &Value) -> bool {
-    value.is_null()
-        || match path {
-            // Tools send back a role as `GetClusterLayout` returned it.
-            "roles.storedPartitions" | "roles.usableCapacity" => true,
-            // Tools with one type for both changes of a role send these with `remove`.
-            "roles.zone" => value == "",
-            "roles.capacity" => value == 0,
-            "roles.tags" => value.as_array().is_some_and(Vec::is_empty),
-            // garage-webui sends its whole form to both `CreateKey` and `ImportKey`.
-            "isImport" => value.is_boolean(),
-            "accessKeyId" | "secretAccessKey" => value == "",
-            _ => false,
-        }
 }

@@ -1,11 +1,12 @@
 //! One request from its head to its handler.
 
 use super::access::{Audience, Caller, ListenerAuth, Login, bearer};
-use super::call::{AdminCall, check_body};
+use super::call::AdminCall;
 use super::endpoint::{Endpoint, SuccessResponse};
 use super::error::{AdminError, AdminResult};
 use super::limits::BODY_TIMEOUT;
 use super::state::Admin;
+use super::unused_fields::check_body;
 use super::{audit, handlers};
 use actix_http::{Request, RequestHead, Response};
 use actix_web::body::BoxBody;
@@ -70,6 +71,7 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
     if endpoint.audience != Audience::Probes {
         admin.screen(request, token).await?;
     }
+
     let query: Vec<_> = form_urlencoded::parse(request.query_string().as_bytes())
         .into_owned()
         .collect();
@@ -81,8 +83,9 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
                 .identify(token, &admin.control.snapshot(), cluster_now())
         }),
     };
-    // Strangers get no line, or they could fill the disk. A token that was unknown just now must
-    // not act without one.
+
+    // Unauthenticated callers get no audit line, or they could fill the disk. So their call is
+    // refused even if its token has become valid since the lookup above.
     let line = Rc::new(match (endpoint.is_audited(&query), login) {
         (false, _) => AuditLine::default(),
         (true, Some(login)) => {
@@ -93,6 +96,7 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
             return Err(AdminError::TokenRefused);
         }
     });
+
     let answer = serve(request, query, payload, admin, Rc::clone(&line)).await;
     audit::finish(&line, answer.as_ref().err().map(AdminError::status));
     answer
@@ -219,26 +223,26 @@ fn check_request(
     if is_monitored || matches!(endpoint.response, SuccessResponse::NotOffered(_)) {
         return Ok(());
     }
+
     let mut seen = BTreeMap::new();
     for (name, value) in query {
-        if !value.is_empty()
-            && !endpoint
-                .parameters
-                .iter()
-                .any(|parameter| parameter.name == name)
-        {
+        let is_known = endpoint
+            .parameters
+            .iter()
+            .any(|parameter| parameter.name == name);
+        if !value.is_empty() && !is_known {
             return Err(AdminError::Unused {
                 kind: "parameter",
                 name: name.clone(),
             });
         }
-        if seen
-            .insert(name, value)
-            .is_some_and(|earlier| earlier != value)
-        {
+
+        let earlier = seen.insert(name, value);
+        if earlier.is_some_and(|earlier| earlier != value) {
             return Err(AdminError::Query(format!("`{name}` has several values")));
         }
     }
+
     let is_opaque = matches!(endpoint.response, SuccessResponse::Binary);
     if is_opaque || endpoint.request_body.is_some() {
         Ok(())

@@ -27,7 +27,8 @@ use troupe_transport::{DiskState, Goodbye};
 /// win over later writes of other nodes.
 const CLOCKS_APART_MS: u64 = 60_000;
 
-/// Two outages in a row take both links to a peer twice.
+/// The losses of links to one peer from which they are reported. Two outages in a row cause four,
+/// because a peer has two links.
 const LINK_LOSSES_REPORTED: u32 = 5;
 
 /// The base interval between updates of the log. An update may query all other nodes, so larger
@@ -51,20 +52,22 @@ pub async fn keep_logging(admin: Admin) {
     for update in (0..LOG_UPDATES_PER_QUERY).cycle() {
         let others = u32::try_from(admin.node.peers().len()).unwrap_or(u32::MAX);
         sleep(LOG_INTERVAL.saturating_add(LOG_INTERVAL_PER_NODE.saturating_mul(others))).await;
-        let peers = admin
+
+        let peers: Vec<_> = admin
             .node
             .peers()
             .into_values()
             .map(|peer| (peer.state, peer.disk))
             .collect();
-        if std::mem::replace(&mut last_peers, peers) != last_peers
-            || update == 0
-            || served < SHARD_COUNT
-        {
+        let have_peers_changed = peers != last_peers;
+        last_peers = peers;
+        if have_peers_changed || update == 0 || served < SHARD_COUNT {
             served = admin.node.served().await.by_quorum;
         }
+
         let findings = with_served(&admin, async { served }).await;
         for finding @ Finding { kind, text, .. } in &findings {
+            // A finding is logged once, when two updates in a row have seen it.
             if before.contains(&identity(finding)) && logged.insert(identity(finding)) {
                 let level = if kind.severity() == "notice" {
                     log::Level::Info
@@ -74,6 +77,7 @@ pub async fn keep_logging(admin: Admin) {
                 log::log!(level, "{}, {}: {text}", kind.severity(), kind.name());
             }
         }
+
         let now: BTreeSet<_> = findings.iter().map(identity).collect();
         for (kind, _) in logged.extract_if(.., |finding| !now.contains(finding)) {
             log::info!("{}, {}: resolved", kind.severity(), kind.name());
@@ -98,6 +102,7 @@ async fn with_served(admin: &Admin, served: impl Future<Output = usize>) -> Vec<
         findings.push(removal);
         return findings;
     }
+
     let snapshot = admin.control.snapshot();
     findings.extend(of_service(admin, &snapshot, served));
     findings.extend(of_service_while_cut_off(admin));
@@ -112,6 +117,7 @@ async fn with_served(admin: &Admin, served: impl Future<Output = usize>) -> Vec<
     findings.extend(of_peers(admin, &snapshot));
     findings.extend(of_upgrade(admin));
     findings.extend(of_withdrawal(&snapshot));
+
     for mismatch in config_mismatches(snapshot.layout.version(), &admin.identity.configured) {
         findings.push(
             FindingKind::OtherConfiguration
@@ -119,6 +125,7 @@ async fn with_served(admin: &Admin, served: impl Future<Output = usize>) -> Vec<
                 .about(mismatch),
         );
     }
+
     for bucket in snapshot
         .buckets()
         .into_iter()
@@ -131,6 +138,7 @@ async fn with_served(admin: &Admin, served: impl Future<Output = usize>) -> Vec<
         );
         findings.push(FindingKind::BucketClosed.found(text).about(name));
     }
+
     findings.sort_unstable();
     findings.dedup();
     findings
@@ -170,6 +178,7 @@ fn of_service(admin: &Admin, snapshot: &ControlSnapshot, served: usize) -> Optio
              `troupe layout assign {node}` with a zone and a capacity, then `troupe layout apply`"
         )));
     }
+
     if !admin.control.serves() {
         return Some(match admin.control.status().readiness {
             Readiness::AgreedAt(_) => FindingKind::CutOff.found(
@@ -183,12 +192,14 @@ fn of_service(admin: &Admin, snapshot: &ControlSnapshot, served: usize) -> Optio
             ),
         });
     }
+
     if !snapshot.layout.is_assigned() {
         return Some(FindingKind::NoLayout.found(
             "No nodes currently have a role in the cluster: give them one with `troupe layout assign`, then `troupe layout \
              apply`",
         ));
     }
+
     (served < SHARD_COUNT).then(|| {
         FindingKind::NotServed.found(format!(
             "{served} of {SHARD_COUNT} shards can be read and written through this node: start the nodes that are down, \
@@ -246,6 +257,7 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
     for (id, peer) in &peers {
         let node = label(*id, Some(peer));
         findings.extend(of_disk(peer.disk, &node).map(|finding| finding.about(id)));
+
         if peer.link_losses >= LINK_LOSSES_REPORTED {
             let text = format!(
                 "the link to {node} keeps returning and failing: check the MTU between the two, because a tunnel may \
@@ -253,6 +265,7 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
             );
             findings.push(FindingKind::LinkBroken.found(text).about(id));
         }
+
         let ahead_ms = peer.clock_ahead_ms.unwrap_or(0);
         if peer.state.is_up() && ahead_ms.unsigned_abs() > CLOCKS_APART_MS {
             let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
@@ -262,6 +275,7 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
             );
             findings.push(FindingKind::ClockOff.found(text).about(id));
         }
+
         if let Some(theirs) = peer
             .version
             .as_ref()
@@ -271,6 +285,7 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
             findings.push(FindingKind::OtherProgram.found(text).about(id));
         }
     }
+
     let with_role = snapshot
         .layout
         .version()
@@ -286,6 +301,7 @@ fn of_absence(snapshot: &ControlSnapshot, id: NodeId, peer: Option<&PeerInfo>) -
     if state.is_up() {
         return None;
     }
+
     let node = label(id, peer);
     let (kind, mut text) = if state == PeerLiveness::NotConnected {
         let addr = peer
@@ -303,12 +319,13 @@ fn of_absence(snapshot: &ControlSnapshot, id: NodeId, peer: Option<&PeerInfo>) -
         );
         (FindingKind::NodeAway, text)
     };
+
     let newest = snapshot.layout.version().number;
-    if snapshot
+    let was_just_added = snapshot
         .layout
         .withdrawal(newest)
-        .is_some_and(|(_, back)| !back.roles.contains_key(&id))
-    {
+        .is_some_and(|(_, back)| !back.roles.contains_key(&id));
+    if was_just_added {
         text += &format!(", or undo the change with `troupe layout withdraw --version {newest}`");
     }
     Some(kind.found(text).about(id))
@@ -361,6 +378,7 @@ fn of_withdrawal(snapshot: &ControlSnapshot) -> Option<Finding> {
 fn of_expiry(status: &NodeStatus, snapshot: &ControlSnapshot, now: WallMs) -> Vec<Finding> {
     let left = |expires_ms: u64| Duration::from_millis(expires_ms.saturating_sub(now.0));
     let mut findings = Vec::new();
+
     for (port, expires) in status
         .certificates
         .iter()
@@ -379,6 +397,7 @@ fn of_expiry(status: &NodeStatus, snapshot: &ControlSnapshot, now: WallMs) -> Ve
         );
         findings.push(kind.found(text).about(format!("{port} {at}")));
     }
+
     for ExpiringKey {
         expires_ms,
         command,
@@ -466,6 +485,7 @@ fn next_keys(control: &ControlSnapshot, now: WallMs) -> Vec<ExpiringKey> {
             name: name.to_string(),
         })
     };
+
     let keys = control
         .keys()
         .into_iter()
@@ -474,6 +494,7 @@ fn next_keys(control: &ControlSnapshot, now: WallMs) -> Vec<ExpiringKey> {
     let tokens = control
         .admin_tokens()
         .map(|token| expiring("admin-token", &token.id, &token.name, token.expires_ms));
+
     let mut all: Vec<_> = keys.chain(tokens).flatten().collect();
     all.sort_unstable();
     all.truncate(EXPIRING_KEYS_MAX);

@@ -14,6 +14,7 @@ pub fn config_mismatches(layout: &LayoutVersion, configured: &LayoutParameters) 
     if layout.number == 0 {
         return Vec::new();
     }
+
     let differs = |key: &str, option: &str, file: &dyn ToString, cluster: &dyn ToString| {
         let file = file.to_string();
         let cluster = cluster.to_string();
@@ -25,6 +26,7 @@ pub fn config_mismatches(layout: &LayoutVersion, configured: &LayoutParameters) 
             )
         })
     };
+
     let LayoutParameters {
         replication_factor,
         consistency,
@@ -131,6 +133,7 @@ pub(super) async fn of_replicas(admin: &Admin) -> GetClusterHealthResponse {
     let is_up =
         |node: &NodeId| *node == this || peers.get(node).is_some_and(|peer| peer.state.is_up());
     let storage_nodes_up = storage.iter().filter(|node| is_up(node)).count();
+
     let status = match (by_quorum == SHARD_COUNT, by_all == SHARD_COUNT) {
         (true, true) => "healthy",
         (true, false) => "degraded",
@@ -139,6 +142,7 @@ pub(super) async fn of_replicas(admin: &Admin) -> GetClusterHealthResponse {
     let too_few = (by_quorum < SHARD_COUNT).then(|| {
         format!("{by_quorum} of {SHARD_COUNT} shards have enough replicas that answer, vote in reads and take writes")
     });
+
     GetClusterHealthResponse {
         status: status.to_owned(),
         not_ready: not_open(admin).or(too_few),

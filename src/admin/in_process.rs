@@ -123,6 +123,7 @@ impl InProcessClient {
         } else {
             AuditLine::default()
         });
+
         let answer = async {
             self.require(name)?;
             let caller = self.caller(name)?;
@@ -137,6 +138,7 @@ impl InProcessClient {
             Ok(execute(&self.admin, endpoint, &call, || self.caller(name).map(drop)).await?)
         };
         let answer: Result<_, CallFailure> = answer.await;
+
         audit::finish(&line, answer.as_ref().err().map(|failure| failure.status));
         Ok(to_bytes(answer?.into_body()).await.unwrap_or_default())
     }

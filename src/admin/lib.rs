@@ -11,6 +11,7 @@
 
 mod access;
 mod audit;
+mod bucket_deletion;
 mod call;
 pub mod console;
 mod dates;
@@ -18,6 +19,7 @@ mod dispatch;
 pub mod endpoint;
 mod error;
 pub mod findings;
+mod guesses;
 mod handlers;
 pub mod health;
 mod in_process;
@@ -25,6 +27,8 @@ mod job_report;
 pub mod limits;
 pub mod local;
 pub mod model;
+mod openapi;
+mod rebinding;
 mod running_node;
 mod search;
 pub mod socket;
@@ -32,11 +36,14 @@ mod state;
 #[cfg(test)]
 mod tests;
 pub mod tickets;
+mod traffic;
+mod unused_fields;
 mod upgrade;
 
 pub(crate) use access::Login;
 pub use access::{ListenerAuth, PortTokens};
-pub use handlers::bucket::finish_abandoned_deletions;
+pub use bucket_deletion::finish_abandoned_deletions;
+pub use guesses::GuessQueues;
 pub use handlers::{is_scope, json_calls, path_of};
 pub(crate) use in_process::{CallFailure, InProcessClient};
 pub use job_report::{Finding, FindingKind, JobReport};
@@ -45,4 +52,4 @@ pub use running_node::{
     BucketRead, NodeIdentity, NodeStatus, PeerInfo, PeerLiveness, Program, RunningNode,
     ShardAvailability, StoredData, VariableError, hostname,
 };
-pub use state::{Admin, ConsoleEntrance, GuessQueues};
+pub use state::{Admin, ConsoleEntrance};

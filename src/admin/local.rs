@@ -1,31 +1,22 @@
 //! Calls that concern a single node. The node that receives such a call forwards it to the
 //! addressed nodes.
 
-use super::call::AdminCall;
-use super::dates::rfc3339;
-use super::error::AdminError;
 use super::model::{
-    ConnectionParameters, DiskReadsResp, FindingResp, FreeSpaceResp, LocalAnswer, LocalCall,
+    ConnectionParameters, FindingResp, FreeSpaceResp, LocalAnswer, LocalCall,
     LocalGetNodeInfoResponse, LocalGetNodeStatisticsResponse, LocalGetWorkerInfoRequest,
     LocalGetWorkerVariableRequest, LocalLaunchRepairOperationRequest, LocalListWorkersRequest,
-    PollersResp, RecentRequest, RecentRequestsResp, RepairType, TopResp, TopRow, TopUser,
-    TrafficMinute, TrafficResp, WorkerInfoResp, WorkerStateResp, WorkerVariable,
+    PollersResp, RepairType, WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
+use super::traffic::{recent_requests, sample, traffic};
 use super::{Admin, NodeIdentity, RunningNode, VariableError, findings, hostname};
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::Path;
-use std::time::Duration;
 use troupe_audit::Initiator;
 use troupe_base::blocking;
-use troupe_base::clock::wall_now;
 use troupe_base::ids::NodeId;
 use troupe_config::Bytes;
-use troupe_control::Bucket;
-use troupe_gateway::metrics::top::{Operations, Sample, TooManySamples, partition_digest};
-use troupe_gateway::metrics::{BOUNDS_US, MinuteCounts, NotedRequest};
-use troupe_gateway::metrics::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
 
 /// Handles a call for this node without blocking the calling thread.
 pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
@@ -105,6 +96,7 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
             run_blocking(admin, |node| node.take_snapshot().map(Value::from)).await
         }
     };
+
     answered.map_or_else(LocalAnswer::Error, LocalAnswer::Success)
 }
 
@@ -128,6 +120,7 @@ pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalA
         | LocalCall::GetTraffic
         | LocalCall::ListRecentRequests => return answer(admin, call).await,
     };
+
     let line = Initiator {
         who: format!("node:{peer}"),
         via: "rpc",
@@ -135,6 +128,7 @@ pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalA
     }
     .begin(action);
     line.note_fields(details);
+
     let answer = answer(admin, call).await;
     line.finish(if matches!(answer, LocalAnswer::Success(_)) {
         "ok"
@@ -204,6 +198,7 @@ fn is_wanted(worker: &WorkerInfoResp, wanted: LocalListWorkersRequest) -> bool {
 
 /// The version and the statistics, a line each.
 async fn statistics(admin: &Admin) -> String {
+    // Measures the store, so that the report has its present size.
     admin.node.memory().await;
     let mut text = format!("{}\n", admin.identity.program);
     for metric in admin
@@ -233,151 +228,6 @@ fn in_units(name: &str, value: f64) -> String {
     } else {
         value.to_string()
     }
-}
-
-// `GetTraffic` and `ListRecentRequests`: the gateway's recent past, with the names that operators
-// know.
-
-fn traffic(admin: &Admin) -> TrafficResp {
-    let minute = |MinuteCounts {
-                      minute,
-                      latencies,
-                      polls,
-                      refused,
-                  }| TrafficMinute {
-        start: minute * 60,
-        requests: polls + latencies.iter().sum::<u64>(),
-        refused,
-        latencies: latencies.to_vec(),
-    };
-    let minutes = admin
-        .activity
-        .last_hour(wall_now())
-        .into_iter()
-        .map(minute)
-        .collect();
-    TrafficResp {
-        latency_bounds_us: BOUNDS_US.to_vec(),
-        minutes,
-    }
-}
-
-fn recent_requests(admin: &Admin) -> RecentRequestsResp {
-    let control = admin.control.snapshot();
-    let activity = &admin.activity;
-    let named = |noted: NotedRequest| RecentRequest {
-        time: rfc3339(noted.at.0),
-        count: noted.count,
-        call: noted.call.to_owned(),
-        status: noted.status,
-        reason: noted.reason.to_owned(),
-        detail: noted.detail,
-        bucket: noted
-            .bucket
-            .and_then(|id| control.bucket(id))
-            .map(Bucket::name),
-        access_key_id: noted.key.map(|id| id.to_string()),
-        key_name: noted
-            .key
-            .and_then(|id| control.key_by_id(id))
-            .map(|key| key.name.to_string()),
-        prefix: noted.prefix,
-        request_id: noted.id.map(|id| id.to_string()),
-        milliseconds: noted
-            .took
-            .map(|took| u64::try_from(took.as_millis()).unwrap_or(u64::MAX)),
-    };
-    RecentRequestsResp {
-        refused: activity.refusals().into_iter().map(named).collect(),
-        slow: activity.slow().into_iter().map(named).collect(),
-    }
-}
-
-/// The requested length of the sample.
-pub(super) fn seconds(call: &AdminCall) -> Result<u8, AdminError> {
-    let Some(text) = call.parameter("seconds") else {
-        return Ok(TOP_SECONDS_DEFAULT);
-    };
-    let seconds = text
-        .parse()
-        .ok()
-        .filter(|seconds| (1..=TOP_SECONDS_MAX).contains(seconds));
-    seconds.ok_or(AdminError::Field {
-        field: "seconds",
-        expected: "a number from 1 to 30",
-    })
-}
-
-async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooManySamples> {
-    let sampling = admin.top.begin()?;
-    let before = admin.node.disk_reads();
-    tokio::time::sleep(Duration::from_secs(seconds.min(TOP_SECONDS_MAX).into())).await;
-    let Sample {
-        partitions,
-        buckets,
-        keys,
-        users,
-    } = sampling.finish();
-    let after = admin.node.disk_reads();
-    let rise = |of: fn(DiskReadsResp) -> Option<u64>| of(after)?.checked_sub(of(before)?);
-
-    let control = admin.control.snapshot();
-    let bucket_name = |id| control.bucket(id).map(Bucket::name).unwrap_or_default();
-    let key_name = |id| {
-        control
-            .key_by_id(id)
-            .map(|key| key.name.to_string())
-            .unwrap_or_default()
-    };
-    let row = |id, name, Operations { reads, writes, .. }| TopRow {
-        id,
-        name,
-        reads,
-        writes,
-    };
-    let partitions = partitions.busiest().map(|(partition, counted)| {
-        let name = format!(
-            "{}/{}",
-            bucket_name(partition.bucket),
-            partition.key.as_str()
-        );
-        row(partition_digest(&partition), name, counted)
-    });
-    let users = users.busiest().map(
-        |(
-            (key, bucket, prefix),
-            Operations {
-                reads,
-                writes,
-                refused,
-                ..
-            },
-        )| TopUser {
-            access_key_id: key.to_string(),
-            bucket: bucket_name(bucket),
-            prefix,
-            reads,
-            writes,
-            refused,
-        },
-    );
-    Ok(TopResp {
-        users: users.collect(),
-        disk: DiskReadsResp {
-            waits: rise(|reads| reads.waits),
-            major_faults: rise(|reads| reads.major_faults),
-            bytes: rise(|reads| reads.bytes),
-        },
-        partitions: partitions.collect(),
-        buckets: buckets
-            .busiest()
-            .map(|(id, counted)| row(id.to_string(), bucket_name(id), counted))
-            .collect(),
-        keys: keys
-            .busiest()
-            .map(|(id, counted)| row(id.to_string(), key_name(id), counted))
-            .collect(),
-    })
 }
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ fn nodes(admin: &Admin) -> Vec<UpgradeNode> {
         .filter(|(_, peer)| peer.state.is_up())
         .map(|(id, _)| id);
     let ids: BTreeSet<_> = up.chain(&with_role).chain([&own]).collect();
+
     let nodes = ids.into_iter().map(|id| {
         let (hostname, program, formats) = match peers.get(id) {
             _ if *id == own => (

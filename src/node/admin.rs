@@ -68,6 +68,7 @@ impl AdminServers {
             engine.control.clone(),
             config.requests.value_bytes_max,
         );
+
         let bind = |addr| {
             BoundSocket::bind(addr)
                 .map(|bound| (addr, bound))
@@ -81,6 +82,7 @@ impl AdminServers {
             console,
             ..admin_of(config, parts)
         };
+
         let socket = config.admin_socket();
         let failures = failures.clone();
         let bound = BoundSocket::Unix(socket::listen(&socket)?);
@@ -98,6 +100,7 @@ impl AdminServers {
         servers
             .serve(admin.clone(), None, bound, None, connection_limits)
             .map_err(cannot_listen(&ListenAddr::Unix(socket)))?;
+
         if let Some((addr, bound)) = port {
             let admin = Admin {
                 access: ListenerAuth::Port,
@@ -146,6 +149,7 @@ impl AdminServers {
                 admin.clone().configure(app);
             })
         };
+
         let listener = Listener {
             name: "admin API",
             bound,
@@ -220,6 +224,7 @@ fn admin_of(config: &Config, parts: AdminParts) -> Admin {
         metrics: config.admin.metrics_token.clone(),
         metrics_require_token: config.admin.metrics_require_token,
     };
+
     Admin {
         control: node.engine.control.clone(),
         garage: node.upkeep.garage.clone(),
@@ -236,10 +241,8 @@ fn admin_of(config: &Config, parts: AdminParts) -> Admin {
     }
 }
 
-// The layout parameters from the configuration file. They apply to the first layout version only.
-// Later, the layout itself holds them.
-
-/// The parameters of a first layout version that this node creates.
+/// The parameters of a first layout version that this node creates, from the configuration file.
+/// Later, the layout itself holds them.
 pub(super) fn parameters(config: &Config) -> LayoutParameters {
     let copies = u8::try_from(config.replication_factor.get()).unwrap_or(u8::MAX);
     let consistency = match config.consistency_mode {

@@ -54,6 +54,7 @@ impl Prober {
         if let Some((_, served)) = self.latest.get().filter(|(at, _)| at.elapsed() < CACHE_TTL) {
             return served;
         }
+
         let layout = self.control.snapshot().layout.clone();
         let others = layout.nodes().into_iter().filter(|node| *node != self.node);
         let asked = others.map(|node| {
@@ -76,6 +77,7 @@ impl Prober {
         let mut replicas: BTreeMap<NodeId, LocalServing> =
             join_all(asked).await.into_iter().flatten().collect();
         replicas.insert(self.node, self.own());
+
         let served = count(&layout, &replicas);
         *self.latest.lock() = Some((monotonic_now(), served));
         served
@@ -99,6 +101,7 @@ fn count(layout: &Layout, replicas: &BTreeMap<NodeId, LocalServing>) -> ShardAva
             .filter(|node| replicas.get(node).is_some_and(|it| it.takes_writes))
             .count()
     };
+
     let mut served = ShardAvailability::default();
     for shard in ShardIndex::all() {
         let read = layout.read_set(shard);
@@ -106,10 +109,12 @@ fn count(layout: &Layout, replicas: &BTreeMap<NodeId, LocalServing>) -> ShardAva
         if written.is_empty() {
             continue;
         }
+
         let is_read = votes(read, shard) >= read.read_quorum;
         let is_written = written.iter().all(|set| writers(set) >= set.write_quorum);
         served.readable += usize::from(is_read);
         served.by_quorum += usize::from(is_read && is_written);
+
         let all_vote = votes(read, shard) == read.nodes.len();
         let all_write = written.iter().all(|set| writers(set) == set.nodes.len());
         served.by_all += usize::from(all_vote && all_write);

@@ -83,6 +83,7 @@ async fn keep_watching<Check: Future<Output = DiskState>>(
             // If no thread can be started, this check is skipped.
             let _ = disk.waits_for(blocking::run(touch.clone())).await;
         }
+
         let state = disk.waits_for(check_lane()).await;
         *disk.0.lock() = state;
         job::next_second().await;

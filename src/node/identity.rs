@@ -80,6 +80,7 @@ fn read_as(metadata_dir: &Path, file: &str) -> Result<Option<Identity>, Identity
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(failed(source)),
     };
+
     let mode = file.metadata().map_err(failed)?.permissions().mode() & 0o7777;
     // Group access is allowed, because orchestrators assign volumes to groups.
     if mode & 0o007 != 0 {
@@ -87,6 +88,7 @@ fn read_as(metadata_dir: &Path, file: &str) -> Result<Option<Identity>, Identity
         check_file_system(metadata_dir)?;
         return Err(IdentityError::Open { path, mode });
     }
+
     let mut bytes = Vec::new();
     (&mut file)
         .take(KEYPAIR_LENGTH as u64 + 1)
@@ -141,6 +143,7 @@ pub(super) fn read_or_create_as(
         path: path.clone(),
         source,
     })?;
+
     // Read the file back, because another process may have created it first.
     read_as(metadata_dir, file)?.ok_or(IdentityError::Malformed { path })
 }

@@ -65,6 +65,7 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
     } else {
         WorkerId::Checkpoints
     };
+
     let reports = [
         requests(&engine.shards, engine.replicas.counts()),
         leaders(engine),
@@ -140,6 +141,7 @@ fn requests(shards: &Shards, counts: ReplicaCounts) -> JobReport {
         "Polls that wait for a change.",
         shards.poller_count() as f64,
     );
+
     let (waiting, most) = shards.waiting();
     report.metric(
         "shard_queue",
@@ -157,6 +159,7 @@ fn requests(shards: &Shards, counts: ReplicaCounts) -> JobReport {
         "Bytes of batches that are queued for the disk.",
         queued as f64,
     );
+
     let ReplicaCounts {
         hedges,
         repairs,
@@ -256,6 +259,7 @@ fn store(tree: Option<StoreStats>) -> JobReport {
         help,
         machine::memory_limit_bytes() as f64,
     );
+
     if let Some(StoreStats {
         items,
         partitions,
@@ -343,6 +347,7 @@ fn backup(status: &BackupStatus, node: NodeId, has_role: bool) -> JobReport {
         let help = "The age of the oldest write that the backups may lack.";
         report.statistic("backup_lag_seconds", help, lag.as_secs_f64());
     }
+
     if has_role && status.is_late() {
         report.findings.push(FindingKind::BackupLate.found(format!(
             "no backup was completed for {}, so newer writes could not be restored: `troupe worker list` on each node \
@@ -426,6 +431,7 @@ fn journal(journal: &JournalStats) -> JobReport {
         "Groups that are not checkpointed yet.",
         journal.lag_groups,
     );
+
     let help = "How long the last checkpoint took.";
     report.statistic(
         "checkpoint_seconds",
@@ -434,6 +440,7 @@ fn journal(journal: &JournalStats) -> JobReport {
     );
     let help = "Age of the oldest data that is not checkpointed yet.";
     report.statistic("checkpoint_lag_seconds", help, journal.lag.as_secs_f64());
+
     let commits = &journal.commits;
     let help = "Seconds that the lane spent on groups of writes, syncs included.";
     report.metric("commit_seconds_total", help, commits.took.as_secs_f64());
@@ -454,6 +461,7 @@ fn links(peering: &Peering) -> JobReport {
     let links = peering.tcp.links();
     let up = links.values().filter(|link| link.is_up).count();
     let traffic = peering.tcp.traffic();
+
     let mut report = JobReport::default();
     let mut count = |name, help, value: u64| report.statistic(name, help, value as f64);
     count(
@@ -485,6 +493,7 @@ fn links(peering: &Peering) -> JobReport {
         "Bytes of messages of other nodes.",
         traffic.bytes_received,
     );
+
     for duplicate in peering.duplicates() {
         let text = format!(
             "{duplicate}: empty the `metadata_dir` of the copy, which turns it into a new node, or leave it stopped; to \
@@ -505,6 +514,7 @@ fn anti_entropy(progress: &AntiEntropyProgress) -> JobReport {
             duration_secs: progress.throttled_ms as f32 / 1000.0,
         };
     }
+
     let (equal, all) = progress.peers.values().fold((0, 0), |(equal, all), peer| {
         (equal + peer.equal, all + peer.shards)
     });
@@ -695,6 +705,7 @@ fn comparisons(progress: &AntiEntropyProgress, last_worker: WorkerId) -> JobRepo
         }
         report.workers.push(worker);
     }
+
     let help = "Shards and peers not compared since the start.";
     report.statistic(
         "anti_entropy_never_compared",
@@ -739,11 +750,13 @@ fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
         help,
         doubt.jump_ms.unwrap_or(0) as f64 / 1000.0,
     );
+
     if clock.now().latest.is_err() {
         report.findings.push(FindingKind::TimeUnknown.found(format!(
             "this node does not know the time, and refuses what expires, revocations and backups: {NEXT_STEP}"
         )));
     }
+
     if let Some(mark) = doubt.mark {
         let text = format!(
             "this node's clock is behind, and needs {} to reach the last time that the node trusted: {NEXT_STEP}",
@@ -762,6 +775,7 @@ fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
             .findings
             .push(FindingKind::ClockJumped.found(text).about(side));
     }
+
     if let Some(gap_ms) = doubt.start_gap_ms.filter(|_| is_deletion_held_back) {
         report.findings.push(FindingKind::ClockUnconfirmed.found(format!(
             "by its clock, this node was stopped for {}: for an hour, expired values are hidden but keep their space, \
@@ -802,6 +816,7 @@ fn readers(pool: ReaderStats) -> JobReport {
     );
     let help = "Seconds that reads spent on the pool of readers, queues included.";
     report.metric("disk_wait_seconds_total", help, pool.waited.as_secs_f64());
+
     let DiskReadsResp {
         waits,
         major_faults,
@@ -978,6 +993,7 @@ fn repair(progress: RepairProgress) -> JobReport {
         failure,
         ..
     } = progress;
+
     let mut worker = worker(WorkerId::Repair, "Scrub", state == RepairState::Running);
     worker.persistent_errors = Some(damaged - replaced.min(damaged));
     if state != RepairState::Idle {
@@ -988,6 +1004,7 @@ fn repair(progress: RepairProgress) -> JobReport {
             }
         });
     }
+
     if state == RepairState::Paused {
         worker.freeform.push(format!(
             "paused: `troupe repair {kind} resume` continues it"
@@ -1010,17 +1027,17 @@ fn repair(progress: RepairProgress) -> JobReport {
 }
 
 /// The buckets and keys that have nearly used up a quota, by this node's last count.
-fn quotas(
-    Engine {
+fn quotas(engine: &Engine) -> JobReport {
+    let Engine {
         control,
         shards,
         replicas,
         ..
-    }: &Engine,
-) -> JobReport {
+    } = engine;
     let is_low =
         |used: u64, max: u64| used.saturating_mul(100) >= max.saturating_mul(QUOTA_NOTICE_PERCENT);
     let snapshot = control.snapshot();
+
     let mut report = JobReport::default();
     let help = "Bytes of the stored outcomes that this node has recorded as a leader.";
     report.statistic(
@@ -1028,6 +1045,7 @@ fn quotas(
         help,
         replicas.own_outcome_bytes(OutcomePool::Node) as f64,
     );
+
     if let Some(name) = replicas
         .short_of_outcomes()
         .and_then(|id| Some(snapshot.bucket(id)?.name()))
@@ -1040,13 +1058,13 @@ fn quotas(
             .findings
             .push(FindingKind::QuotaLow.found(text).about("outcomes"));
     }
+
     for bucket in snapshot.buckets() {
         let quota = shards.quota(bucket.id).unwrap_or_default();
-        if [quota.items, quota.bytes, quota.tombstone_bytes]
+        let mut limits = [quota.items, quota.bytes, quota.tombstone_bytes]
             .into_iter()
-            .flatten()
-            .any(|limit| is_low(limit.used, limit.max))
-        {
+            .flatten();
+        if limits.any(|limit| is_low(limit.used, limit.max)) {
             let name = bucket.name();
             let text = format!(
                 "bucket {name} uses {QUOTA_NOTICE_PERCENT} % of a quota or more: `troupe bucket largest {name}` shows what \
@@ -1059,6 +1077,7 @@ fn quotas(
             );
         }
     }
+
     for key in snapshot.keys() {
         let Some(max) = key.limits.stored_bytes else {
             continue;

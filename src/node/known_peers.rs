@@ -93,6 +93,7 @@ fn parse(text: &str) -> SavedPeers {
                 .removed
                 .extend(node.parse::<NodeId>().ok()),
             ["pings", node, run, pings, _] => {
+                // Writing the line again verifies its checksum.
                 if let (Ok(node), Ok(run), Ok(pings)) = (node.parse(), run.parse(), pings.parse())
                     && line == pings_line(node, PingCount { run, pings })
                 {

@@ -1,6 +1,6 @@
 //! The node's store and the lane that writes to it.
 
-use super::{NodeError, known_peers, threads};
+use super::{NodeError, known_peers, vital};
 use actix::{Addr, Arbiter};
 use rand::Rng;
 use rustix::process::{Resource, getrlimit};
@@ -49,10 +49,12 @@ impl Lane {
             fresh_epoch: Epoch(rand::rng().next_u64()),
             may_resume_epoch: is_alone,
         };
+
         checksums::check_and_remove(home)
             .map_err(|(path, source)| NodeError::Snapshot { path, source })?;
         let store = Arc::new(NodeStore::open_in(home, &options)?);
-        let arbiter = threads::arbiter(beats, "lane")?;
+
+        let arbiter = vital::arbiter(beats, "lane")?;
         let actor = LaneActor::start_on(&arbiter.handle(), Arc::clone(&store) as _, on_broken());
         let handle = LaneHandle::new(actor.clone().recipient());
         let background = [
@@ -129,7 +131,7 @@ fn in_background(
             on_broken(&error);
         }
     };
-    threads::thread(name, run).map_err(NodeError::Thread)
+    vital::thread(name, run).map_err(NodeError::Thread)
 }
 
 /// Ends the arbiters' threads and waits for them.

@@ -21,15 +21,18 @@ mod new_cluster;
 mod operator;
 mod parts;
 mod removed;
+mod reverted;
 mod rpc;
 mod running_node;
 mod servers;
 mod set_back;
+mod signals;
 mod snapshots;
 mod stored_data;
 mod threads;
 mod upkeep;
 mod variables;
+mod vital;
 
 use actix::Arbiter;
 use admin::{AdminParts, AdminServers};
@@ -60,6 +63,7 @@ use troupe_base::machine::memory_limit_bytes;
 use troupe_base::wake::batch_wakes;
 use troupe_config::Config;
 use troupe_control::Control;
+use troupe_control::layout::LayoutParameters;
 use troupe_engine::last_time::{self, TimeSaver};
 use troupe_engine::{Engine, EngineSettings, EngineStores};
 use troupe_gateway::budget::memory_warning;
@@ -82,7 +86,8 @@ pub use admin::reachable;
 pub use error::NodeError;
 pub use new_cluster::NewClusterPlan;
 pub use servers::await_bind_addrs;
-pub use threads::{StopSignals, end_with_vital_threads};
+pub use signals::StopSignals;
+pub use vital::end_with_vital_threads;
 
 /// A running node.
 pub struct Node {
@@ -124,18 +129,21 @@ impl Node {
     /// Starts a node within the current actix system, without its K2V server. Clients are refused
     /// until [`Node::serve`], so the caller can provision the node first.
     pub async fn prepare(config: &Config, program: Program) -> Result<Node, NodeError> {
+        // All settings are checked before anything is written.
         let stop_signals = StopSignals::listen()?;
         let beats = Beats::default();
         let k2v_addr = config.k2v.bind_addr.as_ref().ok_or(NodeError::NoK2vAddr)?;
         let certificates = Certificates::read(config)?;
         let backup = BackupSettings::read(config)?;
-        let garage = upkeep::read(config)?;
+        let garage = upkeep::followed_garage(config)?;
         let connection_limits =
             ConnectionLimits::make(config.connections_max, more_threads(config))?;
+
         let dir = &config.metadata_dir;
         identity::prepare_dir(config)?;
         new_cluster::check_finished(dir)?;
-        removed::check(dir)?;
+        reverted::check(dir)?;
+
         let (failures, failed) = mpsc::unbounded_channel();
         let on_broken = || {
             let failures = failures.clone();
@@ -144,14 +152,17 @@ impl Node {
                 _ = failures.send(NodeError::StoreBroken(failure.clone()));
             }) as OnBroken
         };
+        // Asked first, because opening the lane creates a store.
         let had_store = data_loss::has_store(dir);
         let lane = Lane::open(dir, &config.store, &beats, on_broken)?;
         // After the store, whose lock keeps a second process out of the directory.
         let identity = identity::read_or_create(dir)?;
         let id = identity.node;
+
         let disk = Disk::default();
         let watching = disk.watch(dir, &lane);
         let mut rpc = Rpc::bind(config, &identity, &lane.store, disk.clone())?;
+
         let stores = engine_stores(dir, &lane, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
         let clock = last_time::resumed_clock(dir);
@@ -167,17 +178,15 @@ impl Node {
             replicas,
             ..
         } = engine.clone();
-        for warning in config_mismatches(control.snapshot().layout.version(), &configured)
-            .into_iter()
-            .chain(memory_warning(memory_limit_bytes()))
-        {
-            log::warn!("{warning}");
-        }
+
+        log_warnings(&control, &configured);
+
         let time_saver = TimeSaver::start(dir, clock);
         if last_restore_ms.is_none() {
             engine.finish_restore(dir.clone());
         }
 
+        // The background jobs, and the parts through which the admin API observes them.
         let stop = Stop::default();
         let metrics = Arc::new(CallMetrics::default());
         let upkeep = Upkeep::start(config, backup, garage, id, &engine, &lane, &stop)?;
@@ -213,9 +222,11 @@ impl Node {
             calls: Arc::clone(&metrics),
             certificates: certificates.clone(),
         });
+
         actix_rt::spawn(set_back::watch(engine.clone(), dir.clone()));
         actix_rt::spawn(finish_abandoned_deletions(control.clone(), data.clone()));
         actix_rt::spawn(Arc::clone(&metrics.activity).keep_closing_minutes());
+
         let parts = AdminParts {
             node,
             data,
@@ -235,6 +246,7 @@ impl Node {
             ),
         )?;
 
+        // The K2V port is only reserved here. `serve` opens it.
         let capacity = connection_limits.k2v();
         let parts = K2vParts {
             replicas,
@@ -256,6 +268,7 @@ impl Node {
             gate,
             stop: k2v,
         } = k2v;
+
         let bound = addrs.first().copied();
         let k2v_text = bound.map_or_else(|| k2v_addr.to_string(), |addr| addr.to_string());
         let line = format!(
@@ -359,6 +372,7 @@ impl Node {
             stop,
             ..
         } = self;
+
         // Set before the port closes, so that `/readyz` warns load balancers. It also cancels
         // snapshots and repairs.
         stop.begin();
@@ -368,11 +382,13 @@ impl Node {
             k2v.take_leave().await;
             k2v.stop().await;
         }
+
         admin.stop().await;
         self.backup_stop.begin();
         engine.leave().await;
         rpc.stop().await;
         outlived.abort();
+
         // An interrupted round restarts after the next boot, and skips what it had repaired.
         lane::stop_and_join(vec![threads.anti_entropy]).await;
         time_saver.stop().await;
@@ -382,6 +398,8 @@ impl Node {
         drop(engine);
         lane::stop_and_join(threads.shards).await;
         let store = lane.stop().await;
+
+        // After a failure the store is not marked as cleanly closed.
         if let Ok(failure) = failed.try_recv() {
             return Err(failure);
         }
@@ -393,6 +411,15 @@ impl Node {
         log::logger().flush();
         log::info!("node {id} stopped");
         Ok(())
+    }
+}
+
+/// Warns of settings that the layout overrides, and of too little memory.
+fn log_warnings(control: &Control, configured: &LayoutParameters) {
+    let mut warnings = config_mismatches(control.snapshot().layout.version(), configured);
+    warnings.extend(memory_warning(memory_limit_bytes()));
+    for warning in warnings {
+        log::warn!("{warning}");
     }
 }
 
@@ -414,14 +441,14 @@ impl EngineThreads {
     fn start(config: &Config, beats: &Beats) -> Result<EngineThreads, NodeError> {
         let workers = ThreadCounts::of(config).shards;
         let shards = (0..workers)
-            .map(|_| threads::arbiter(beats, "shards"))
+            .map(|_| vital::arbiter(beats, "shards"))
             .collect::<Result<Vec<_>, _>>()?;
         shards
             .iter()
             .for_each(|arbiter| _ = arbiter.spawn(batch_wakes()));
         Ok(EngineThreads {
             shards,
-            anti_entropy: threads::arbiter(beats, "anti-entropy")?,
+            anti_entropy: vital::arbiter(beats, "anti-entropy")?,
         })
     }
 }

@@ -10,7 +10,7 @@
 
 use super::identity::{self, KEY_FILE};
 use super::lane::Lane;
-use super::{NodeError, known_peers, removed};
+use super::{NodeError, known_peers, reverted};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 use troupe_base::clock::wall_now;
@@ -44,6 +44,7 @@ impl NewClusterPlan {
         let old = identity::read(&dir)?.ok_or_else(|| NodeError::NothingStored(dir.clone()))?;
         let lane = Lane::open(&dir, &config.store, &Beats::default(), || Box::new(|_| {}))?;
         let new_key = identity::read_or_create_as(&dir, NEW_KEY_FILE)?;
+
         let plan = || {
             let rows = lane.store.snapshot()?.control()?;
             Ok(NewCluster::of(&rows, old.node, new_key.node, wall_now())?)
@@ -63,7 +64,7 @@ impl NewClusterPlan {
         }
     }
 
-    /// Closes the store without changing them.
+    /// Closes the store without changing it.
     pub async fn cancel(self) -> Result<(), NodeError> {
         self.lane.stop().await.close_clean()?;
         remove(&self.dir, NEW_KEY_FILE)
@@ -84,7 +85,7 @@ impl NewClusterPlan {
         forget_restore(&self.dir).map_err(failed)?;
         fs::rename(self.dir.join(NEW_KEY_FILE), self.dir.join(KEY_FILE)).map_err(failed)?;
         sync_dir(&self.dir).map_err(failed)?;
-        for file in [known_peers::FILE, "incarnation", removed::FILE] {
+        for file in [known_peers::FILE, "incarnation", reverted::FILE] {
             remove(&self.dir, file)?;
         }
         Ok(())

@@ -62,6 +62,7 @@ pub(super) fn ask(
         LocalCall::GetTop { seconds } => DEADLINE + Duration::from_secs((*seconds).into()),
         _ => DEADLINE,
     };
+
     let asked = carry.request(
         node,
         Link::Request,

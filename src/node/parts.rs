@@ -67,14 +67,12 @@ impl<T: Clone + Send + 'static> Sample<T> {
     /// Takes a new reading. Returns after [`PATIENCE`] at the latest, and at once while an earlier
     /// reading hangs.
     pub(super) async fn refresh(self, read: impl FnOnce() -> T + Send + 'static) {
-        if self
-            .state
-            .lock()
-            .reading_since
-            .is_some_and(|since| since.elapsed() >= PATIENCE)
-        {
+        let reading_since = self.state.lock().reading_since;
+        let is_hanging = reading_since.is_some_and(|since| since.elapsed() >= PATIENCE);
+        if is_hanging {
             return;
         }
+
         let reading = async move {
             let turn = Arc::clone(&self.turn).lock_owned().await;
             let read = move || {
@@ -88,6 +86,7 @@ impl<T: Clone + Send + 'static> Sample<T> {
             };
             blocking::run(read).await
         };
+
         // Without time or without a thread, the previous reading stays.
         let _ = timeout(PATIENCE, reading).await;
     }

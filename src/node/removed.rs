@@ -1,14 +1,9 @@
-//! Nodes that must not take part: those that an operator removed from the layout, and this one if
-//! its memory was reverted.
+//! Keeps out the nodes that an operator has removed from the layout.
 
-use super::NodeError;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::path::Path;
 use std::sync::Arc;
 use troupe_base::ids::NodeId;
 use troupe_base::job;
-use troupe_base::whole_file::sync_dir;
 use troupe_control::layout::{LayoutVersion, StagedRole};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_transport::Goodbye;
@@ -36,6 +31,8 @@ pub(super) fn exclude_removed(
             .for_each(|node| tcp.readmit(*node));
         excluded = removed;
     };
+
+    // The first update runs at once, before the caller starts the links.
     update(&control, &tcp);
     async move {
         loop {
@@ -82,35 +79,6 @@ fn removed(
         .filter(|node| !live.contains(node) && !is_to_come(node))
         .copied()
         .collect()
-}
-
-// The file `reverted` in `metadata_dir`, which keeps a node from starting on the data of a reverted
-// process.
-//
-// Until its first handshake, such a process accepts writes under writer ids whose later dots it has
-// forgotten. Its rows and shard clocks then cover those dots. A new epoch does not undo that:
-// anti-entropy would delete the acknowledged values from the other replicas.
-
-/// The file's name. The file is empty, so that a full disk takes it.
-pub(super) const FILE: &str = "reverted";
-
-/// Creates the file, and returns the error with which the process ends.
-pub(super) fn mark(dir: &Path) -> NodeError {
-    if let Err(error) = File::create(dir.join(FILE)).and_then(|_| sync_dir(dir)) {
-        log::error!(
-            "cannot create the file `{FILE}`, so nothing prevents a start on this data: {error}"
-        );
-    }
-    NodeError::Reverted(dir.to_owned())
-}
-
-/// Refuses to start a node that has the file.
-pub(super) fn check(dir: &Path) -> Result<(), NodeError> {
-    if dir.join(FILE).exists() {
-        Err(NodeError::Reverted(dir.to_owned()))
-    } else {
-        Ok(())
-    }
 }
 
 #[cfg(test)]

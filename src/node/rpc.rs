@@ -5,7 +5,8 @@ use super::NodeError;
 use super::disk::Disk;
 use super::identity::Identity;
 use super::known_peers::{self, SavedPeers};
-use super::removed::{self, exclude_removed};
+use super::removed::exclude_removed;
+use super::reverted;
 use rand::Rng;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -61,6 +62,7 @@ impl Rpc {
         let public_addr = public_addr(&config.rpc, addr);
         let (peers_file, saved_peers) = PeersFile::open(&config.metadata_dir)?;
         let boot = peers_file.boot;
+
         let options = TcpOptions {
             node: identity.node,
             key: identity.key,
@@ -77,6 +79,7 @@ impl Rpc {
             ping_counts: saved_peers.ping_counts,
         };
         let tcp = Tcp::new(options, listener)?;
+
         Ok(Rpc {
             addr,
             public_addr,
@@ -119,6 +122,7 @@ impl Rpc {
         engine: &Engine,
         services: Services,
     ) -> Result<(), NodeError> {
+        // Before the links start, so that no removed node is admitted in between.
         let excluding = exclude_removed(own, engine.control.clone(), Arc::clone(&self.tcp));
         self.tcp.start(services).map_err(NodeError::Thread)?;
         self.tasks.extend([
@@ -154,7 +158,7 @@ impl Rpc {
             let failure = tokio::select! {
                 biased;
                 // Blocks this thread, so that no stop can end the process before the file exists.
-                () = tcp.reverted() => removed::mark(&path),
+                () = tcp.reverted() => reverted::mark(&path),
                 duplicate = tcp.superseded() => NodeError::Duplicate { duplicate, path },
             };
             // If the receiver is gone, the node is already stopping.
@@ -193,6 +197,7 @@ impl Peering {
                 .iter()
                 .map(|(node, link)| ([("peer", node.to_string())], link))
         };
+
         out.gauges(
             "troupe_link_up",
             "Whether there is a link to the peer.",
@@ -356,12 +361,15 @@ impl PeersFile {
             if state != saved && self.save(peers).await {
                 saved = state;
             }
+
+            // A change of a link is saved after a second at the earliest. Commits count only once
+            // in each interval.
             job::next_second().await;
-            if due <= monotonic_now()
+            let is_due = due <= monotonic_now()
                 || tokio::time::timeout_at(due.into(), changes.changed())
                     .await
-                    .is_err()
-            {
+                    .is_err();
+            if is_due {
                 commit = store.last_commit();
                 due = monotonic_now() + PING_COUNTS_SAVE_INTERVAL;
             }

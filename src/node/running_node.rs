@@ -187,6 +187,7 @@ fn peers_seen(
         .copied()
         .chain(members.iter().map(|(node, _)| node))
         .collect();
+
     let peer = |node: NodeId| {
         let link = links.get(&node);
         let member = members.get(node);
@@ -222,6 +223,7 @@ fn peers_seen(
             }),
         }
     };
+
     nodes.into_iter().map(|node| (node, peer(node))).collect()
 }
 

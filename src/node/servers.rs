@@ -106,6 +106,7 @@ impl UnopenedPort {
         else {
             return;
         };
+
         if let Err(source) = gate.open() {
             // If the receiver is gone, the node is already stopping.
             let _ = failures.send(NodeError::Server {
@@ -114,6 +115,7 @@ impl UnopenedPort {
             });
             return;
         }
+
         run("K2V API", server, &failures);
         is_open.store(true, Ordering::Relaxed);
         log::info!("{line}");

@@ -224,6 +224,7 @@ impl SnapshotsInner {
         }
         create_dir(&self.dir).map_err(failed(&self.dir))?;
         remove_partial(&self.dir).map_err(failed(&self.dir))?;
+
         let all_bytes = self.bytes()?;
         let needed = all_bytes.saturating_add(FREE_BYTES_MIN);
         let mut free = free_bytes(&self.dir);
@@ -237,11 +238,13 @@ impl SnapshotsInner {
                 free,
             });
         }
+
         {
             let mut progress = self.progress.lock();
             progress.copied_bytes = 0;
             progress.all_bytes = all_bytes;
         }
+
         let path = unused_name(&self.dir, kind);
         let partial = path.with_added_extension(PARTIAL);
         let written = self.write(&partial).and_then(|()| {
@@ -283,6 +286,7 @@ impl SnapshotsInner {
                 });
                 return ControlFlow::Break(());
             }
+
             // Leave half of the disk's time to writers.
             std::thread::sleep(job::pause_for_share(began, 1));
             began = Instant::now();
@@ -292,6 +296,7 @@ impl SnapshotsInner {
             (Err(CopyError::Cancelled), Some(reason)) => return Err(reason),
             (copied, _) => copied?,
         }
+
         let copy = |name| {
             let path = partial.join(name);
             fs::copy(self.metadata_dir.join(name), &path)

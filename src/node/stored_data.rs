@@ -100,6 +100,7 @@ impl StoredData for ClusterData {
             if let Some(after) = after {
                 range.pass(&after);
             }
+
             let mut pages = self.replicas.index(bucket, range, None);
             while found.len() < CONFLICTS_MAX
                 && let IndexEntry::Partition(key, counters, _) = pages.next().await?
@@ -125,6 +126,7 @@ impl StoredData for ClusterData {
             if found.shards.len() < SHARD_COUNT {
                 return Err(ReadError::Unavailable);
             }
+
             let sizes = found
                 .largest
                 .into_iter()

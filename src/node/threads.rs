@@ -1,16 +1,7 @@
-//! The threads of a node: how many it runs, which ones it cannot live without, and the signals that
-//! stop them.
+//! How many threads a node runs.
 
-use super::NodeError;
-use actix::Arbiter;
-use std::cell::Cell;
 use std::num::NonZeroUsize;
-use std::sync::Once;
-use std::thread::JoinHandle;
-use std::{io, thread};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use troupe_config::Config;
-use troupe_gateway::watchdog::Beats;
 
 /// Cores for each shard thread. Shards take less than half of a node's processor time under any
 /// measured load.
@@ -49,143 +40,13 @@ impl ThreadCounts {
     }
 }
 
-// Vital threads: a panic on one of them ends the node.
-//
-// When an actor panics, its shard or lane is lost, but the rest of the node would keep running. So
-// a panic on such a thread ends the process. All acknowledged writes are on disk, and the next
-// start begins a new epoch, as after any crash. A panic on any other thread does not end the
-// process.
-
-thread_local! {
-    static IS_VITAL: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Installs a hook that ends the process after reporting a panic on a vital thread.
-pub fn end_with_vital_threads() {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let report = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            report(panic);
-            if IS_VITAL.get() {
-                log::error!(
-                    "a shard or lane panicked, the node ends: please report what is printed above"
-                );
-                std::process::abort();
-            }
-        }));
-    });
-}
-
-/// Starts an arbiter on a vital thread, which sends heartbeats under `name`.
-///
-/// # Errors
-/// [`NodeError::Thread`].
-pub(super) fn arbiter(beats: &Beats, name: &'static str) -> Result<Arbiter, NodeError> {
-    // These threads have no sockets. With an I/O driver, each wake-up would be a system call, also
-    // while they run.
-    let runtime = || {
-        tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build()
-    };
-    let arbiter = Arbiter::try_with_tokio_rt(runtime).map_err(NodeError::Thread)?;
-    let beats = beats.clone();
-    arbiter.spawn_fn(move || {
-        IS_VITAL.set(true);
-        beats.watch_this_thread(name);
-    });
-    Ok(arbiter)
-}
-
-/// Spawns a vital thread with this name.
-///
-/// # Errors
-/// The thread cannot be started.
-pub(super) fn thread(
-    name: &str,
-    run: impl FnOnce() + Send + 'static,
-) -> io::Result<JoinHandle<()>> {
-    let run = || {
-        IS_VITAL.set(true);
-        run();
-    };
-    thread::Builder::new().name(name.to_owned()).spawn(run)
-}
-
-/// The handlers are installed at startup, so that no signal kills the node before it has closed its
-/// store.
-pub struct StopSignals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl StopSignals {
-    pub fn listen() -> Result<StopSignals, NodeError> {
-        let listen = |kind| signal(kind).map_err(NodeError::Signals);
-        let terminate = listen(SignalKind::terminate())?;
-        let interrupt = listen(SignalKind::interrupt())?;
-        Ok(StopSignals {
-            terminate,
-            interrupt,
-        })
-    }
-
-    /// Returns the name of the next signal.
-    pub async fn wait(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::process::{Command, ExitStatus, Stdio};
 
     #[test]
     fn shard_threads_grow_with_the_cores_from_one_to_a_limit() {
         let shards = [1, 2, 3, 4, 8, 192].map(|cores| ThreadCounts::for_cores(cores).shards);
         assert_eq!(shards, [1, 1, 1, 2, 4, 4]);
-    }
-
-    const ROLE: &str = "PANICKING_THREAD";
-
-    /// Reruns the test below in a child process, where it panics on `thread`.
-    fn panic_on(thread: &str) -> ExitStatus {
-        let test = "threads::tests::a_panic_ends_the_process_if_the_thread_is_vital_and_only_then";
-        let mut process = Command::new(std::env::current_exe().unwrap());
-        process
-            .args(["--exact", test])
-            .env(ROLE, thread)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        process.status().unwrap()
-    }
-
-    #[test]
-    fn a_panic_ends_the_process_if_the_thread_is_vital_and_only_then() {
-        if let Ok(role) = std::env::var(ROLE) {
-            end_with_vital_threads();
-            actix::System::new().block_on(async {
-                let arbiter = if role == "vital" {
-                    arbiter(&Beats::default(), "test").unwrap()
-                } else {
-                    Arbiter::new()
-                };
-                arbiter.spawn_fn(|| panic!("on purpose"));
-                arbiter.spawn_fn(|| actix::Arbiter::current().stop().then_some(()).unwrap());
-                arbiter.join().ok();
-            });
-            return;
-        }
-        assert!(panic_on("other").success());
-        assert_eq!(
-            panic_on("vital").code(),
-            None,
-            "ended by a signal of its own"
-        );
     }
 }

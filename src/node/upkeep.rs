@@ -22,8 +22,8 @@ pub(super) struct Upkeep {
     pub(super) backup_service: BackupService,
     /// `None` without a continuous backup.
     pub(super) backup: Option<Progress<BackupStatus>>,
-    /// Ends it. That comes later than the rest, because other nodes take over only when this one
-    /// has left.
+    /// Ends the continuous backup. That comes later than the rest of the stop, because other nodes
+    /// take over only when this one has left.
     pub(super) backup_stop: Stop,
     pub(super) backup_monitor: BackupMonitor,
     pub(super) garage: GarageService,
@@ -48,6 +48,7 @@ impl Upkeep {
             replicas,
             ..
         } = engine.clone();
+
         let backup_service = BackupService {
             node,
             replicas: replicas.clone(),
@@ -59,6 +60,7 @@ impl Upkeep {
         let backup = backup
             .map(|backup| backup.start(backup_service.clone(), backup_stop.clone()))
             .transpose()?;
+
         let garage = GarageService::new(control.clone());
         if let Some(followed) = followed {
             let service = garage.clone();
@@ -70,6 +72,7 @@ impl Upkeep {
                     .await;
             })?;
         }
+
         let dir = &config.metadata_dir;
         let store = &lane.store;
         let snapshots = Snapshots::new(&config.snapshots, dir, store.clone(), stop.clone());
@@ -86,6 +89,7 @@ impl Upkeep {
             runtime: Handle::current(),
             stop: stop.clone(),
         });
+
         Ok(Upkeep {
             backup_service,
             backup,
@@ -98,8 +102,8 @@ impl Upkeep {
     }
 }
 
-/// As how many workers the thread counts among the file descriptors, for its connections to the
-/// repository.
+/// The file descriptors for the backup's connections to its repository, as a number of workers that
+/// would need as many.
 pub(super) const BACKUP_WORKERS_OF_DESCRIPTORS: usize = 20;
 
 /// The section `[backup]`, checked.
@@ -190,11 +194,12 @@ fn resolved(path: &Path) -> PathBuf {
     resolved.unwrap_or(path)
 }
 
-/// As how many workers the thread counts among the file descriptors, for its connections to Garage.
+/// The file descriptors for the connections to Garage, as a number of workers that would need as
+/// many.
 pub(super) const GARAGE_WORKERS_OF_DESCRIPTORS: usize = 2;
 
 /// The section `[garage]`, checked.
-pub(super) fn read(config: &Config) -> Result<Option<GarageAdmin>, NodeError> {
+pub(super) fn followed_garage(config: &Config) -> Result<Option<GarageAdmin>, NodeError> {
     let garage = config
         .garage
         .as_ref()

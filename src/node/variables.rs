@@ -45,6 +45,7 @@ impl Variables {
             entropy,
             repairs,
         };
+
         let kept = match std::fs::read_to_string(metadata_dir.join(FILE)) {
             Ok(kept) => kept,
             Err(error) => {
@@ -56,6 +57,7 @@ impl Variables {
                 return variables;
             }
         };
+
         for line in kept.lines() {
             let (name, value) = line.split_once(' ').unwrap_or((line, ""));
             match changed(variables.rates(), name, value) {
@@ -118,6 +120,7 @@ fn changed(rates: Rates, name: &str, value: &str) -> Result<Rates, VariableError
             expected,
         }),
     };
+
     match name {
         BYTES_PER_S if value == UNLIMITED => Ok(Rates {
             entropy: Rate::UNLIMITED,

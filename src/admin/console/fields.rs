@@ -95,6 +95,7 @@ impl Fields {
                     .timestamp(),
             )
         };
+
         let parse = |text: &str| {
             let expected = "the expiry must be a time from now such as 12h or 30d, or a date such as 2030-01-31T12:00:00Z";
             text.parse()
@@ -134,8 +135,7 @@ pub(super) fn url(path: &str, query: &[(&str, &str)]) -> String {
     )
 }
 
-// Why a page or a form failed.
-
+/// Why a page or a form failed.
 pub(super) fn failure(status: StatusCode, message: impl Into<String>) -> CallFailure {
     CallFailure {
         status,

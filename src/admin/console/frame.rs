@@ -180,6 +180,7 @@ pub(super) fn login_page(code: &str, failure: Option<&CallFailure>) -> HttpRespo
             }
         }
     };
+
     document(
         failure.map_or(StatusCode::OK, |failure| failure.status),
         "Sign in",

@@ -134,12 +134,14 @@ impl ConsoleItems {
             rows: Vec::new(),
             next: None,
         };
+
         let mut pages = 0;
         while page.next.is_none() {
             pages += 1;
             let read = async |item_bytes_max| {
                 let mut emit = |sort_key: &str, item: &Item<'_>| {
-                    if Some(page.rows.len() as u64) == listing.limit || pages > SCANNED_PAGES_MAX {
+                    let is_full = Some(page.rows.len() as u64) == listing.limit;
+                    if is_full || pages > SCANNED_PAGES_MAX {
                         page.next.get_or_insert_with(|| sort_key.to_owned());
                     } else {
                         page.rows
@@ -160,6 +162,7 @@ impl ConsoleItems {
                     )
                     .await
             };
+
             if self.memory.read(PAGE_BYTES_MAX, read).await?.0 != ReadProgress::More {
                 break;
             }
@@ -186,6 +189,7 @@ impl ConsoleItems {
             };
             (item.values().into_iter().map(view).collect(), item.etag())
         };
+
         let (((values, etag), _), share) = self
             .memory
             .read_item(&self.replicas, partition, &key, render)

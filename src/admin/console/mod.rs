@@ -58,6 +58,7 @@ async fn answer(
         .trim_end_matches('/');
     let answered = route(&console, &request, path, payload).await;
     let mut response = answered.unwrap_or_else(|failure| frame::login_page("", Some(&failure)));
+
     let headers = response.headers_mut();
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, CONTENT_POLICY),
@@ -69,6 +70,7 @@ async fn answer(
             headers.insert(name, HeaderValue::from_static(value));
         }
     }
+
     let timing = format!("total;dur={:.1}", started.elapsed().as_secs_f64() * 1000.0);
     if let Ok(timing) = HeaderValue::try_from(timing) {
         headers.insert(HeaderName::from_static("server-timing"), timing);
@@ -84,6 +86,7 @@ async fn route(
     payload: web::Payload,
 ) -> Result<HttpResponse, CallFailure> {
     console.admin.screen(request, None).await?;
+
     let is_post = request.method() == Method::POST;
     if is_post {
         session::check_origin(request)?;
@@ -95,6 +98,7 @@ async fn route(
     } else if let Some(asset) = frame::asset(path) {
         return Ok(asset);
     }
+
     if path == "/login" {
         return match is_post {
             true => {
@@ -110,6 +114,7 @@ async fn route(
             )),
         };
     }
+
     let Some(visit) = Visit::begin(console, request).await? else {
         return match is_post {
             true => Err(failure(
@@ -119,6 +124,7 @@ async fn route(
             false => Ok(see_other(request, &fields::url("/login", &[]))),
         };
     };
+
     let answered = if is_post {
         act(&visit, path, payload).await
     } else {

@@ -96,9 +96,11 @@ impl Sessions {
             log::warn!("console: signing in was denied: {reason}");
             failure(StatusCode::FORBIDDEN, reason)
         })?;
+
         let line = audit::begin(admin, login, audit::CONSOLE, request, "SignIn");
         line.note("withLink", form.has("code"));
         audit::finish(&line, None);
+
         self.end(request);
         let session = Session {
             form_token: random_secret(),
@@ -147,6 +149,7 @@ pub(super) fn check_origin(request: &HttpRequest) -> Result<(), CallFailure> {
             .get(name)
             .map(|value| value.to_str().unwrap_or_default())
     };
+
     // Browsers send `Sec-Fetch-Site` only with HTTPS and to their own machine.
     let is_own = match (text("sec-fetch-site"), text(ORIGIN.as_str())) {
         (Some(site), _) => site == "same-origin",
@@ -159,6 +162,7 @@ pub(super) fn check_origin(request: &HttpRequest) -> Result<(), CallFailure> {
         }
         (None, None) => true,
     };
+
     let refusal = "this form came from another site, or through a proxy that replaces `Host`: nothing was done";
     if is_own {
         Ok(())

@@ -233,22 +233,28 @@ impl Clipped {
             let start = json.len() - rest.len();
             let token;
             (token, rest) = rest.split_at(token_length(rest));
+
             let closes = matches!(token, "}" | "]");
             let follows_opening = matches!(previous, "{" | "[");
             depth = (depth + usize::from(follows_opening)).saturating_sub(usize::from(closes));
+            // A line begins after an opening bracket or before a closing one, but `{}` and `[]`
+            // stay together.
             let begins_line = closes != follows_opening || previous == ",";
             previous = token;
+
             // The tokens of earlier pages only set the depth.
             let skipped = token.floor_char_boundary(self.at.saturating_sub(start));
             if skipped == token.len() {
                 continue;
             }
             self.at = start + skipped;
+
             if begins_line && skipped == 0 {
                 self.markup.push('\n');
                 self.markup
                     .push_str(&"  ".repeat(depth.min(INDENT_LEVELS_MAX)));
             }
+
             let (open, close) = match token {
                 ":" => ("", " "),
                 "{" | "}" | "[" | "]" | "," => ("", ""),

@@ -70,6 +70,7 @@ impl<'r> Visit<'r> {
         let Some((secret, login, form_token)) = found else {
             return Ok(None);
         };
+
         let api = InProcessClient::new(&console.admin, login, request)?;
         let Ok(token) = api
             .get::<GetAdminTokenInfoResponse>("GetCurrentAdminTokenInfo", &[])
@@ -78,6 +79,7 @@ impl<'r> Visit<'r> {
             console.sessions.tickets.take(secret, lease_now());
             return Ok(None);
         };
+
         let login_name = if login == Login::Operator {
             "Operator".to_owned()
         } else {

@@ -174,6 +174,7 @@ pub(super) fn paged_table<T>(
         |(_, row)| render(row),
     );
     let next = next.map(|(at, _)| at);
+
     let position = format!(
         "{} to {} of {}",
         from + 1,

@@ -23,6 +23,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             .extension()
             .responds(SuccessResponse::Binary)
     };
+
     vec![
         endpoint(
             "CreateBackup",

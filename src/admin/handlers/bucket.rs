@@ -1,3 +1,4 @@
+use crate::bucket_deletion::finish_deletion;
 use crate::call::{AdminCall, json};
 use crate::dates::rfc3339;
 use crate::endpoint::Endpoint;
@@ -7,21 +8,13 @@ use crate::model::{
     BucketAliasRequest, BucketLocalAlias, CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey,
     GetBucketInfoResponse, ListBucketsResponseItem, UpdateBucketRequestBody,
 };
-use crate::{Admin, BucketUsage, StoredData, search};
+use crate::{Admin, BucketUsage, search};
 use futures_util::future::join;
 use futures_util::{StreamExt, stream};
-use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::Instant;
-use troupe_audit::Initiator;
 use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::BucketId;
-use troupe_base::job;
-use troupe_control::{
-    Alias, Bucket, Command, Control, ControlError, ControlSnapshot, KeyId, Stamp,
-};
+use troupe_control::{Alias, Bucket, Command, ControlSnapshot, KeyId};
 use troupe_quorum::ReadError;
 use troupe_quorum::message::transaction::OutcomePool;
 
@@ -99,6 +92,7 @@ async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
             .collect();
         totals = admin.data.usage_by_bucket(buckets).await;
     }
+
     let item = |bucket: &Bucket| ListBucketsResponseItem {
         id: bucket.id.to_string(),
         created: rfc3339(bucket.created_ms),
@@ -133,6 +127,7 @@ async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
         .buffer_unordered(OUTCOME_COUNTS_MAX)
         .collect()
         .await;
+
     // A bucket without usage lacks a replica, or has just joined the page. Leaving it out would cut
     // the list.
     let snapshot = admin.control.snapshot();
@@ -175,6 +170,7 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
         (None, None, Some(text)) => search::bucket(&snapshot, text)?,
         _ => return Err(AdminError::OneOf("`id`, `globalAlias` and `search`")),
     };
+
     let id = bucket.id;
     drop(snapshot);
     info(admin, id).await
@@ -193,6 +189,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         )),
         None => None,
     };
+
     call.change(
         admin,
         Command::CreateBucket {
@@ -202,6 +199,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         },
     )
     .await?;
+
     // The new bucket is empty, so no replica is queried, and the call succeeds even if some are
     // down.
     info_with(admin, id, BucketUsage::default(), 0)
@@ -211,6 +209,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
 async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = by_id(admin, call)?;
     let asked: UpdateBucketRequestBody = call.body()?;
+
     let refuse = |reason| {
         Err(AdminError::NotOffered {
             endpoint: "this change of a bucket",
@@ -226,6 +225,7 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     if asked.lifecycle_rules.is_some_and(|rules| !rules.is_empty()) {
         return refuse("Troupe has no `lifecycleRules`: write values with a `ttl` instead");
     }
+
     if let Some(rules) = asked.cors_rules {
         let rules = rules.into_iter().map(Into::into).collect();
         call.change(admin, Command::SetCorsRules { id, rules })
@@ -247,7 +247,7 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
 /// A write that commits after the bucket was closed is not acknowledged.
 async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = by_id(admin, call)?;
-    // The day in which it can be undeleted begins now.
+    // The day in which it can be undeleted begins now, so the time must be known.
     cluster_time().latest?;
     // Close the bucket first, so that no write lands between the emptiness check and the deletion.
     // If this call stops here, another node finishes the deletion.
@@ -399,73 +399,4 @@ pub(super) fn local_aliases(bucket: &Bucket, key: KeyId) -> Vec<String> {
         .iter()
         .filter(|(owner, _)| *owner == key);
     own.map(|(_, alias)| alias.to_string()).collect()
-}
-
-// Bucket deletion, in three steps: close the bucket to writes, check that it is empty, then delete
-// it or reopen it. If the coordinating node dies in between, the bucket stays closed and any other
-// node finishes the deletion.
-
-/// How often a node checks for closed buckets.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How long a bucket stays closed before other nodes finish its deletion: longer than a command
-/// takes.
-const ABANDONED_AFTER: Duration = Duration::from_secs(30);
-
-/// Deletes a closed bucket if it is empty, and reopens it otherwise. Returns whether it was
-/// deleted.
-async fn finish_deletion(
-    control: &Control,
-    data: &dyn StoredData,
-    id: BucketId,
-) -> Result<bool, AdminError> {
-    let Some(closed) = control.snapshot().bucket(id).map(|bucket| bucket.closed) else {
-        return Ok(true);
-    };
-    let Some(closed) = closed else {
-        return Ok(false);
-    };
-    let is_empty = data.is_empty(id).await;
-    let command = match is_empty {
-        Ok(true) => Command::DeleteBucket {
-            id,
-            closed: Some(closed),
-        },
-        Ok(false) | Err(_) => Command::ReopenBucket { id, closed },
-    };
-    match control.change(command).await {
-        // Another node was faster.
-        Ok(()) | Err(ControlError::NotClosed(_) | ControlError::NoSuchBucket(_)) => {}
-        Err(error) => return Err(error.into()),
-    }
-    is_empty?;
-    Ok(control.snapshot().bucket(id).is_none())
-}
-
-/// Finishes the deletions that other nodes abandoned. Runs forever.
-pub async fn finish_abandoned_deletions(control: Control, data: Arc<dyn StoredData>) {
-    let mut closed: BTreeMap<(BucketId, Stamp), Instant> = BTreeMap::new();
-    job::every(CHECK_INTERVAL, async move || {
-        let now = Instant::now();
-        let snapshot = control.snapshot();
-        let buckets = snapshot.buckets().into_iter();
-        let present = buckets.filter_map(|bucket| Some((bucket.id, bucket.closed?)));
-        closed = present.map(|key| (key, closed.get(&key).copied().unwrap_or(now))).collect();
-        drop(snapshot);
-        let left = closed.iter().find(|(_, since)| now.duration_since(**since) >= ABANDONED_AFTER);
-        let Some((id, _)) = left.map(|(key, _)| *key) else { return };
-        match finish_deletion(&control, data.as_ref(), id).await {
-            Ok(true) => Initiator::this_node("recovery").record("DeleteBucket", json!({ "id": id.to_string() })),
-            Ok(false) => {
-                log::warn!(
-                    "the interrupted deletion of bucket {id} is cancelled: the bucket is not empty and accepts writes \
-                     again"
-                );
-            }
-            Err(error) => {
-                log::warn!("the interrupted deletion of bucket {id} cannot be finished yet: {error}");
-            }
-        }
-    })
-    .await;
 }

@@ -79,6 +79,7 @@ async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
         ask_all(admin, &LocalCall::GetMemory)
     );
     let findings = findings::all(admin).await;
+
     let snapshot = admin.control.snapshot();
     let roles = &snapshot.layout.version().roles;
     let peers = admin.node.peers();
@@ -90,6 +91,7 @@ async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
         .copied()
         .chain([admin.identity.node]);
     let nodes: BTreeSet<NodeId> = nodes.collect();
+
     let version = snapshot.layout.version();
     json(&GetClusterStatusResponse {
         layout_version: version.number,
@@ -133,6 +135,7 @@ fn node_resp(
             own(hostname()),
         ),
     };
+
     NodeResp {
         id: node.to_string(),
         garage_version,
@@ -165,6 +168,7 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
             "it names more than {CONNECTS_MAX} nodes"
         )));
     }
+
     let outcomes = peers.iter().map(|peer| async move {
         let outcome = match peer.parse::<PeerAddr>() {
             Ok(peer) => admin.node.connect(peer).await.map(|_| ()),
@@ -176,6 +180,7 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
         }
     });
     let outcomes = join_all(outcomes).await;
+
     let failed: Vec<_> = peers
         .iter()
         .zip(&outcomes)
@@ -203,6 +208,7 @@ async fn ask_all<T: DeserializeOwned>(admin: &Admin, call: &LocalCall) -> BTreeM
         ))
     });
     let (of_peers, own) = tokio::join!(join_all(asked), local::answer(admin, call.clone()));
+
     let parsed = |(node, answer)| match answer {
         LocalAnswer::Success(value) => Some((node, serde_json::from_value(value).ok()?)),
         LocalAnswer::Error(_) => None,
@@ -224,6 +230,7 @@ async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
     );
     let snapshot = admin.control.snapshot();
     let version = snapshot.layout.version();
+
     // Items spread evenly over shards, so the disk with the least free space per shard fills first.
     let room = version.roles.keys().filter_map(|node| {
         let shards = version.assignment.shards_on(*node) as u64;
@@ -231,6 +238,7 @@ async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
     });
     let whole = |shard_bytes: u64| shard_bytes.saturating_mul(SHARD_COUNT as u64);
     let room = room.min().map(whole);
+
     let lines = [
         ("layout_version", version.number.to_string()),
         (
@@ -263,6 +271,7 @@ async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
         .iter()
         .map(|(name, value)| format!("{name:<32} {value}\n"))
         .collect();
+
     json(&GetClusterStatisticsResponse {
         freeform,
         bucket_count: Some(snapshot.buckets().len() as u64),
@@ -310,6 +319,7 @@ async fn upgrade_status(admin: &Admin, _: &AdminCall) -> AdminResult {
 async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
     let version = FormatVersion(call.body::<FinalizeUpgradeRequest>()?.format_version);
     let active = admin.control.snapshot().format.active;
+
     // Otherwise a mistyped version would be blamed on the nodes.
     if version.0.saturating_sub(active.0) > 1 {
         return Err(ControlError::WrongFormatVersion {
@@ -321,10 +331,12 @@ async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
     if version == active {
         return json(&upgrade::status(admin));
     }
+
     check_nodes(admin, version)?;
     let mut changes = admin.control.changes();
     call.change(admin, Command::FinalizeUpgrade { version })
         .await?;
+
     let activated = changes.wait_for(|()| admin.control.snapshot().format.active >= version);
     // If a node holds the upgrade up, the answer has the state `finalizing`.
     let _ = timeout(Duration::from_secs(CONTROL_CONFIRM_S), activated).await;

@@ -92,6 +92,7 @@ async fn shard_map(admin: &Admin, _: &AdminCall) -> AdminResult {
                 .push(shard.index());
         }
     }
+
     let version = |(version, by_nodes): (u64, BTreeMap<Vec<String>, Vec<usize>>)| {
         let replicas = by_nodes
             .into_iter()

@@ -119,6 +119,7 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
         _ => return Err(AdminError::OneOf("`id` and `search`")),
     };
     call.audit.note("id", key.id.to_string());
+
     let count = async || {
         let pool = OutcomePool::Key(Account::of_key(key.id.fingerprint()));
         let briefly = async |count| timeout(KEY_COUNT_TIMEOUT, count).await.ok();
@@ -133,6 +134,7 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
     } else {
         (None, None)
     };
+
     let secret_access_key = shows_secret.then(|| key.secret.reveal().to_owned());
     json(&GetKeyInfoResponse {
         secret_access_key,
@@ -167,17 +169,18 @@ async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: ImportKeyRequest = call.body()?;
     let id: KeyId = asked.access_key_id.parse()?;
     // Ids are public and logged, so a secret must not become one.
-    if !id.looks_random()
+    let is_swapped = !id.looks_random()
         && asked
             .secret_access_key
             .parse()
-            .is_ok_and(|secret: KeyId| secret.looks_random())
-    {
+            .is_ok_and(|secret: KeyId| secret.looks_random());
+    if is_swapped {
         return Err(AdminError::Field {
             field: "secretAccessKey",
             expected: "the secret, not the id: the two are swapped",
         });
     }
+
     let command = Command::CreateKey {
         id,
         secret: asked.secret_access_key.parse()?,
@@ -205,6 +208,7 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
         .transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
     let limits = asked.limits.unwrap_or_default().into();
+
     call.change(
         admin,
         Command::UpdateKey {
@@ -240,6 +244,7 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
         .map(PartitionKey::new)
         .transpose()
         .map_err(invalid)?;
+
     let snapshot = admin.control.snapshot();
     let key = existing(&snapshot, &asked.access_key_id)?.id;
     let now = cluster_time().current()?;
@@ -250,6 +255,7 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
         snapshot.clock_corrections.date(now.0),
     );
     drop(snapshot);
+
     admin.data.revoke(revocation).await?;
     call.audit.note(audit::APPLIED, true);
     json(&())
@@ -299,6 +305,7 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, now: WallMs) -> GetKeyInfoR
             .as_ref()
             .map(|prefix| prefix.as_str().to_owned()),
     };
+
     GetKeyInfoResponse {
         access_key_id: key.id.to_string(),
         created: Some(rfc3339(key.created_ms)),
@@ -330,6 +337,7 @@ async fn allow(admin: &Admin, call: &AdminCall) -> AdminResult {
         permissions,
         prefix,
     };
+
     let command = match (&asked.prefix, asked.whole_bucket) {
         (None, false) => Command::Allow {
             key,
@@ -348,6 +356,7 @@ async fn allow(admin: &Admin, call: &AdminCall) -> AdminResult {
         }
         (Some(_), true) => return Err(AdminError::OneOf("`prefix` and `wholeBucket`")),
     };
+
     call.change(admin, command).await?;
     bucket::info(admin, id).await
 }

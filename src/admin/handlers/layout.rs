@@ -1,25 +1,22 @@
+use super::{down_nodes, layout_statistics};
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
-    ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion, ClusterLayoutVersionStatus,
-    ComputationStat, ComputationStatNode, ComputationStatZone, DownNode,
+    ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion, ClusterLayoutVersionStatus, DownNode,
     GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, LayoutNodeRole, NodeAssignedRole,
     NodeRoleAction, NodeRoleChange, NodeUpdateTrackers, PreviewClusterLayoutChangesResponse,
     RevertClusterLayoutRequest, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest, in_words,
     leaders_in_words, rotation_advice,
 };
-use crate::{Admin, PeerInfo, PeerLiveness, search};
+use crate::{Admin, search};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
 use troupe_control::layout::{
-    Layout, LayoutParameters, LayoutVersion, NodeRole, ParameterChanges, ReplicaSet, StagedRole,
+    Layout, LayoutParameters, LayoutVersion, NodeRole, ParameterChanges, StagedRole,
 };
 use troupe_control::{Command, ControlError, ControlSnapshot};
 
@@ -83,6 +80,7 @@ async fn history(admin: &Admin, _: &AdminCall) -> AdminResult {
     // over.
     let oldest_needed = layout.oldest_live().min(snapshot.electorate);
     let current_version = layout.version().number;
+
     let roles_before = |version: &LayoutVersion| {
         let before = snapshot
             .layout_history
@@ -105,6 +103,7 @@ async fn history(admin: &Admin, _: &AdminCall) -> AdminResult {
             removed_nodes: removed.map(NodeId::to_string).collect(),
         }
     };
+
     json(&GetClusterLayoutHistoryResponse {
         current_version,
         min_ack: oldest_needed,
@@ -142,6 +141,7 @@ fn trackers(layout: &Layout) -> Option<BTreeMap<String, NodeUpdateTrackers>> {
                 sync_ack: progress.tracker.released.max(progress.skipped.acked),
             }
         };
+
         layout
             .nodes()
             .into_iter()
@@ -162,7 +162,8 @@ async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
     if let Some(meant) = meant.transpose()? {
         nodes.retain(|node| meant.contains(node));
     }
-    let nodes = among(admin, &Vec::from_iter(nodes)).await;
+    let nodes = down_nodes::among(admin, &Vec::from_iter(nodes)).await;
+
     let version = asked.version;
     let may_miss_data = asked.allow_missing_data;
     let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
@@ -176,6 +177,7 @@ async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
         },
     )
     .await?;
+
     if !ids.is_empty() {
         log::warn!(
             "layout version {version} no longer waits for {}",
@@ -229,6 +231,7 @@ async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateClusterLayoutRequest = call.body_or_default()?;
     let snapshot = admin.control.snapshot();
     let current = snapshot.layout.version();
+
     let mut roles = snapshot.staged_roles.clone();
     for change in asked.roles {
         let (node, change) = staged(change)?;
@@ -239,12 +242,13 @@ async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
         .clone()
         .then(asked.parameters.map(Into::into).unwrap_or_default());
     let parameters = current.next_parameters(parameters, &admin.identity.configured);
+
     json(&match current.next(&roles, parameters) {
         Ok(next) => {
-            let (down_nodes, unserved_partitions) = of_version(admin, &next);
+            let (down_nodes, unserved_partitions) = down_nodes::of_version(admin, &next);
             PreviewClusterLayoutChangesResponse::Success {
                 message: explain(current, &next),
-                statistics: Some(Box::new(of(current, &next))),
+                statistics: Some(Box::new(layout_statistics::of(current, &next))),
                 new_layout: response(&next, &BTreeMap::new(), None),
                 down_nodes,
                 unserved_partitions,
@@ -266,15 +270,15 @@ async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let applied = snapshot.layout.version();
     let mut message = explain(&before, applied);
-    let (down, _) = of_version(admin, applied);
+    let (down, _) = down_nodes::of_version(admin, applied);
     message.extend(down.iter().map(awaited));
-    message.extend(leaving(admin, &before, applied).iter().map(|node| {
+    message.extend(down_nodes::leaving(admin, &before, applied).iter().map(|node| {
         format!(
             "Node {node} is leaving and is down. To stop waiting for it: `troupe layout skip-dead-nodes --version \
              {version}`"
         )
     }));
-    let statistics = Some(of(&before, applied));
+    let statistics = Some(layout_statistics::of(&before, applied));
     json(&ApplyClusterLayoutResponse {
         message,
         layout: current(admin, &snapshot),
@@ -295,6 +299,7 @@ async fn withdraw(admin: &Admin, call: &AdminCall) -> AdminResult {
         .into_iter()
         .filter(|node| !next.roles.contains_key(node))
         .collect();
+
     let mut message = vec![format!(
         "Version {} goes back to the roles and shards of version {back_to}, whose replicas hold every acknowledged write.",
         next.number
@@ -311,10 +316,11 @@ async fn withdraw(admin: &Admin, call: &AdminCall) -> AdminResult {
             .iter()
             .map(|node| rotation_advice(&node.to_string())),
     );
-    let (down, _) = of_version(admin, &next);
+    let (down, _) = down_nodes::of_version(admin, &next);
     message.extend(down.iter().map(awaited));
+
     if !dry_run {
-        let dead = among(admin, &leaving).await;
+        let dead = down_nodes::among(admin, &leaving).await;
         call.change(
             admin,
             Command::WithdrawLayout {
@@ -325,6 +331,7 @@ async fn withdraw(admin: &Admin, call: &AdminCall) -> AdminResult {
         )
         .await?;
     }
+
     json(&ApplyClusterLayoutResponse {
         message,
         layout: current(admin, &admin.control.snapshot()),
@@ -447,6 +454,7 @@ fn explain(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
         let has = version.assignment.shards_on(node);
         (had != has).then(|| format!("Node {node}: {had} shards before, {has} afterwards."))
     });
+
     let storage = version.storage_nodes().len();
     let mut lines = vec![
         format!(
@@ -459,6 +467,7 @@ fn explain(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
             Bytes(shard_bytes(version).saturating_mul(SHARD_COUNT as u64))
         ),
     ];
+
     lines.extend(copies_of_each(before, version));
     if before.parameters.leader_zones != version.parameters.leader_zones {
         lines.push(leaders_in_words(&version.parameters.leader_zones));
@@ -470,162 +479,6 @@ fn explain(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
         .filter(|node| !version.roles.contains_key(node));
     lines.extend(removed.map(|node| rotation_advice(&node.to_string())));
     lines
-}
-
-/// How long the nodes may need to agree that one is down: a probe, plus the time that a suspect has
-/// to refute it.
-const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The interval between checks of the membership state.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The storage nodes of a layout version that this node is not connected to, and the number of
-/// shards that would accept no writes in that version until some of them return.
-fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNode>, u64) {
-    let peers = admin.node.peers();
-    let is_up = |node: &NodeId| liveness(admin, &peers, *node).is_up();
-    let storage = version.storage_nodes();
-    let down = storage.iter().filter(|node| !is_up(node)).map(|node| {
-        let peer = peers.get(node);
-        DownNode {
-            id: node.to_string(),
-            hostname: peer.and_then(|peer| peer.hostname.clone()),
-            state: liveness(admin, &peers, *node).word().to_owned(),
-            state_secs: peer.and_then(|peer| peer.since_s),
-            stored_partitions: version.assignment.shards_on(*node) as u64,
-        }
-    });
-    let layout = Layout::new(Arc::new(version.clone()));
-    let has_quorum =
-        |set: &ReplicaSet| set.nodes.iter().filter(|node| is_up(node)).count() >= set.write_quorum;
-    let unserved =
-        ShardIndex::all().filter(|shard| !layout.write_sets(*shard).iter().all(has_quorum));
-    (down.collect(), unserved.count() as u64)
-}
-
-/// Nodes that lose their role between two versions and are not connected, so they cannot confirm
-/// that their requests have ended.
-fn leaving(admin: &Admin, before: &LayoutVersion, after: &LayoutVersion) -> Vec<NodeId> {
-    let peers = admin.node.peers();
-    let leaving = before
-        .roles
-        .keys()
-        .filter(|node| !after.roles.contains_key(node));
-    leaving
-        .filter(|node| !liveness(admin, &peers, **node).is_up())
-        .copied()
-        .collect()
-}
-
-fn liveness(admin: &Admin, peers: &BTreeMap<NodeId, PeerInfo>, node: NodeId) -> PeerLiveness {
-    match node == admin.identity.node {
-        true => PeerLiveness::Up,
-        false => peers
-            .get(&node)
-            .map_or(PeerLiveness::Down, |peer| peer.state),
-    }
-}
-
-/// Those of `nodes` that are down. A node that others can reach is not down, even if this node has
-/// no connection to it. Waits the few seconds that membership needs to agree on a node that has
-/// just stopped.
-async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
-    let began = Instant::now();
-    loop {
-        let peers = admin.node.peers();
-        let state = |node: &NodeId| liveness(admin, &peers, *node);
-        let is_open = nodes
-            .iter()
-            .any(|node| state(node) == PeerLiveness::NotConnected);
-        if !is_open || began.elapsed() >= VERDICT_TIMEOUT {
-            return nodes
-                .iter()
-                .filter(|node| state(node) == PeerLiveness::Down)
-                .copied()
-                .collect();
-        }
-        sleep(CHECK_INTERVAL).await;
-    }
-}
-
-/// A smaller shard suggests that a capacity was given without its unit.
-const LOW_SHARD_BYTES: u64 = 1000;
-
-/// The statistics of `version`, which follows `before`.
-fn of(before: &LayoutVersion, version: &LayoutVersion) -> ComputationStat {
-    let partition_size = shard_bytes(version);
-    let mut members: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-    for node in version.storage_nodes() {
-        members
-            .entry(&version.roles[&node].zone)
-            .or_default()
-            .push(node);
-    }
-    let any_holds = |nodes: &[NodeId], shard| {
-        nodes
-            .iter()
-            .any(|node| version.assignment.holds(*node, shard))
-    };
-    let zone = |(name, ids): (&&str, &Vec<NodeId>)| {
-        let nodes: Vec<_> = ids
-            .iter()
-            .map(|id| of_node(before, version, *id, partition_size))
-            .collect();
-        ComputationStatZone {
-            name: (*name).to_owned(),
-            total_replicated_partitions: sum(&nodes, |node| node.stored_partitions),
-            unique_partitions: ShardIndex::all()
-                .filter(|shard| any_holds(ids, *shard))
-                .count() as u64,
-            total_capacity: sum(&nodes, |node| node.total_capacity),
-            usable_capacity: sum(&nodes, |node| node.usable_capacity),
-            nodes,
-        }
-    };
-    let zones: Vec<_> = members.iter().map(zone).collect();
-    let zones_of = |shard| members.values().filter(|ids| any_holds(ids, shard)).count() as u64;
-    let total_capacity = sum(&zones, |zone| zone.total_capacity);
-    let usable_capacity = sum(&zones, |zone| zone.usable_capacity);
-    let before = (before.number > 0).then_some(before);
-    ComputationStat {
-        replication_factor: version.parameters.replication_factor,
-        effective_zone_redundancy: ShardIndex::all().map(zones_of).min().unwrap_or(0),
-        partition_size,
-        previous_partition_size: before.map(shard_bytes),
-        low_partition_size: partition_size < LOW_SHARD_BYTES,
-        total_capacity,
-        usable_capacity,
-        low_usable_capacity: usable_capacity < total_capacity / 5 * 4,
-        effective_capacity: partition_size.saturating_mul(SHARD_COUNT as u64),
-        total_moved_partitions: before
-            .map(|before| version.assignment.moved_since(&before.assignment) as u64),
-        zones,
-    }
-}
-
-fn of_node(
-    before: &LayoutVersion,
-    version: &LayoutVersion,
-    id: NodeId,
-    shard_bytes: u64,
-) -> ComputationStatNode {
-    let role = &version.roles[&id];
-    let shards = version.assignment.shards_on(id) as u64;
-    let is_new = |shard: &ShardIndex| {
-        version.assignment.holds(id, *shard) && !before.assignment.holds(id, *shard)
-    };
-    ComputationStatNode {
-        id: id.to_string(),
-        tags: role.tags.clone(),
-        stored_partitions: shards,
-        new_partitions: ShardIndex::all().filter(is_new).count() as u64,
-        total_capacity: role.capacity_bytes.unwrap_or(0),
-        usable_capacity: shards * shard_bytes,
-    }
-}
-
-fn sum<T>(parts: &[T], number: impl Fn(&T) -> u64) -> u64 {
-    parts.iter().map(number).fold(0, u64::saturating_add)
 }
 
 /// The size that a shard can reach before the first node is full, if all shards grow equally.

@@ -4,7 +4,7 @@ use crate::call::{AdminCall, json};
 use crate::endpoint::{Audited, Endpoint};
 use crate::error::{AdminError, AdminResult};
 use crate::model::{LocalAnswer, LocalCall, *};
-use crate::{Admin, audit, local};
+use crate::{Admin, audit, local, traffic};
 use actix_web::http::Method;
 use futures_util::future::join_all;
 use schemars::JsonSchema;
@@ -61,7 +61,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         get::<TopResp>(
             "GetTop",
             "Count operations for some seconds: the busiest partitions, buckets, access keys and users",
-            |call| Ok(LocalCall::GetTop { seconds: local::seconds(call)? }),
+            |call| Ok(LocalCall::GetTop { seconds: traffic::seconds(call)? }),
         )
         .extension()
         .accepts("seconds", "The length of the sample in seconds: 1 to 30; default 3"),

@@ -3,7 +3,7 @@ use crate::call::{AdminCall, json};
 use crate::endpoint::{Endpoint, SuccessResponse};
 use crate::error::AdminResult;
 use crate::health;
-use crate::model::AcceptDataLossResponse;
+use crate::model::{AcceptDataLossResponse, FreeSpaceResp, GetClusterHealthResponse};
 use crate::{Admin, findings};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
@@ -82,13 +82,29 @@ async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
 /// names.
 async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     let health = health::of(admin).await;
+    // The store is measured only so that the report below has its present size.
     let (findings, space, _) = tokio::join!(
         findings::all(admin),
         admin.node.free_space(),
         admin.node.memory()
     );
-    let snapshot = admin.control.snapshot();
+
     let mut out = Exposition::default();
+    write_cluster_gauges(&health, &mut out);
+    write_node_gauges(admin, &health, space, &mut out);
+    admin.node.report().write_metrics(&mut out);
+    findings::write_expiries(admin, cluster_now(), &mut out);
+    findings::write(&findings, &mut out);
+    admin.identity.program.write(&mut out);
+    admin.node.write_metrics(&mut out);
+
+    Ok(HttpResponse::Ok()
+        .content_type("text/plain; version=0.0.4; charset=utf-8")
+        .body(out.into_text()))
+}
+
+/// The gauges that have Garage's names.
+fn write_cluster_gauges(health: &GetClusterHealthResponse, out: &mut Exposition) {
     let mut cluster = |name, help, value: usize| out.gauge(name, help, value as f64);
     let is_available = health.partitions_quorum == health.partitions;
     cluster(
@@ -101,6 +117,7 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
         "Whether every shard has a quorum.",
         usize::from(is_available),
     );
+
     cluster(
         "cluster_known_nodes",
         "Nodes known to this one.",
@@ -121,6 +138,7 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
         "Storage nodes that are up.",
         health.storage_nodes_ok,
     );
+
     cluster("cluster_partitions", "Shards.", health.partitions);
     cluster(
         "cluster_partitions_quorum",
@@ -132,6 +150,16 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
         "Shards with all replicas.",
         health.partitions_all_ok,
     );
+}
+
+/// The gauges that Garage lacks, and that belong to no job.
+fn write_node_gauges(
+    admin: &Admin,
+    health: &GetClusterHealthResponse,
+    space: Option<FreeSpaceResp>,
+    out: &mut Exposition,
+) {
+    let snapshot = admin.control.snapshot();
     let mut gauge =
         |name: &str, help: &str, value: f64| out.gauge(&format!("troupe_{name}"), help, value);
     gauge(
@@ -154,6 +182,7 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
         "Access keys that exist.",
         snapshot.keys().len() as f64,
     );
+
     if let Some(space) = space {
         gauge(
             "disk_available_bytes",
@@ -166,6 +195,7 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
             space.total as f64,
         );
     }
+
     let peers = admin
         .node
         .peers()
@@ -181,18 +211,10 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
         "The largest distance to the clock of another node.",
         skew_ms as f64 / 1000.0,
     );
-    admin.node.report().write_metrics(&mut out);
-    findings::write_expiries(admin, cluster_now(), &mut out);
-    findings::write(&findings, &mut out);
-    admin.identity.program.write(&mut out);
-    admin.node.write_metrics(&mut out);
-    Ok(HttpResponse::Ok()
-        .content_type("text/plain; version=0.0.4; charset=utf-8")
-        .body(out.into_text()))
 }
 
 async fn description(_: &Admin, _: &AdminCall) -> AdminResult {
-    json(&super::document(&super::ENDPOINTS))
+    json(&crate::openapi::document(&super::ENDPOINTS))
 }
 
 async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {

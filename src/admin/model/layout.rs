@@ -500,6 +500,7 @@ pub fn in_words(parameters: &LayoutParameters) -> String {
     let copies = usize::from(replication_factor);
     let reads = copies.saturating_sub(consistency.read_quorum(copies));
     let writes = copies.saturating_sub(consistency.write_quorum(copies));
+
     let goes_on = match (reads, writes) {
         _ if copies <= 1 => "while its node is down, it can be neither read nor written".to_owned(),
         (reads, 0) => format!("reads go on without {reads} of them, writes need all"),
@@ -516,6 +517,7 @@ pub fn in_words(parameters: &LayoutParameters) -> String {
             "; a write that was acknowledged may be missed, and is lost with one disk"
         }
     };
+
     let noun = if copies == 1 { "copy" } else { "copies" };
     format!("{copies} {noun} of each item ({consistency}): {goes_on}{misses}")
 }

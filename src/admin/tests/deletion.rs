@@ -1,7 +1,7 @@
 //! A node dies after closing a bucket that it was asked to delete.
 
 use super::*;
-use crate::handlers::bucket::finish_abandoned_deletions;
+use crate::bucket_deletion::finish_abandoned_deletions;
 use std::time::Duration;
 
 const BUCKET: BucketId = BucketId([3; 32]);

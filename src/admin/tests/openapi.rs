@@ -1,4 +1,5 @@
-use crate::handlers::{ENDPOINTS, document};
+use crate::handlers::ENDPOINTS;
+use crate::openapi::document;
 use serde_json::Value;
 use std::path::Path;
 

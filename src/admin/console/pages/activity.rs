@@ -19,6 +19,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let recent: MultiResponse<RecentRequestsResp> =
         visit.api.get("ListRecentRequests", ALL_NODES).await?;
     let search = visit.query.text("q").trim().to_lowercase();
+
     let list = |of_node: fn(&RecentRequestsResp) -> &Vec<RecentRequest>, when_empty: Markup| {
         let all = recent
             .success
@@ -28,6 +29,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             .filter(|(_, request)| matches(request, &search))
             .collect();
         requests.sort_by_cached_key(|(_, request)| Reverse(request.time.parse::<Timestamp>().ok()));
+
         let columns = [
             ("Reason", ""),
             ("Request", ""),
@@ -44,6 +46,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             ),
         }
     };
+
     let refused = list(
         |node| &node.refused,
         empty(
@@ -58,6 +61,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             "A slow request appears here with what it waited for.",
         ),
     );
+
     let body = html! {
         (filter(&url("/activity", &[]), &[], &field("Reason, status, call, bucket, key, prefix or request id", "q", visit.query.text("q"), "any")))
         div.sections id="list" data-live {
@@ -102,6 +106,7 @@ fn row(node: &str, request: &RecentRequest) -> Markup {
             &request.status.to_string(),
         ),
     };
+
     html! {
         tr {
             td {

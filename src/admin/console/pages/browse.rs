@@ -2,8 +2,9 @@
 //! many there are.
 
 use super::buckets::{self, address, conflicts};
+use super::changes::read_when_changed;
 use super::queue;
-use super::snippets::{self, read_when_changed};
+use super::snippets;
 use crate::CallFailure;
 use crate::console::fields::url;
 use crate::console::frame::{Page, Updates};
@@ -55,6 +56,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         return choose_bucket(visit).await;
     };
     let bucket = items.bucket(name)?;
+
     let actions = html! {
         @if visit.may("GetBucketInfo") { a.button href=(url("/bucket", &[("id", &bucket.to_string())])) { "About the bucket" } }
         @if visit.may(WRITE_ITEMS) { a.button.primary href=(visit.query.url("/item/new", &["bucket", "pk"], &[])) { "New item" } }
@@ -63,6 +65,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         None => (name, (partitions(visit, bucket).await?, Updates::Periodic)),
         Some(key) => (key, partition(visit, bucket, key).await?),
     };
+
+    // The last of them is this page itself.
     let mut parents = parents(visit);
     parents.pop();
     Ok(Page {
@@ -125,7 +129,9 @@ async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Markup, CallF
         .items(READ_ITEMS)?
         .partitions(bucket, &listing)
         .await?;
+    // The token may have been revoked while the read waited.
     visit.api.require(READ_ITEMS)?;
+
     let columns = [
         ("Partition key", ""),
         ("Items", "num"),
@@ -159,6 +165,7 @@ async fn partition(
     let with_deleted = query.has("deleted");
     let summary =
         |item: &Item<'_>| Some(summarise(item)).filter(|item| item.siblings > 1 || !conflicts_only);
+
     let read = async || {
         Ok(visit
             .items(READ_ITEMS)?
@@ -168,6 +175,7 @@ async fn partition(
     let (page, fingerprint) =
         read_when_changed(visit, (&partition, query.get("prefix")), read).await?;
     let jobs = queue::summary(visit, &partition).await?;
+
     let columns = [("Sort key", "third"), ("Value", ""), ("Size", "num wide")];
     let rows = rows(visit, &columns, page, |key, item| {
         let href = query.url("/item", &["bucket", "pk"], &[("sk", key)]);
@@ -184,6 +192,7 @@ async fn partition(
             }
         }
     });
+
     let options = html! { (checkbox("Conflicts only", "conflicts", conflicts_only)) (checkbox("Deleted too", "deleted", with_deleted)) };
     let dead_letters = html! { @if jobs.is_some() { (field("Dead letters", "dead", query.text("dead"), "partition key")) } };
     let body = html! {
@@ -191,6 +200,7 @@ async fn partition(
         section.card { (range_filter(visit, &dead_letters, &options)) div id="list" data-live { (rows) } }
         div id="snippets" data-live { (snippets::of_range(visit, &listing)) }
     };
+
     // Jobs become due without a write.
     Ok((
         body,
@@ -252,6 +262,7 @@ fn rows<T>(
     let (markup, left_out) = fit(page.rows, (ROWS_MAX, LIST_BYTES_MAX), |(key, row)| {
         render(key, row)
     });
+
     let link = |resume: &str| {
         visit.query.url(
             "/browse",
@@ -263,6 +274,7 @@ fn rows<T>(
         .map(|(key, _)| key)
         .or(page.next)
         .map(|key| link(&key));
+
     html! {
         @if !is_empty { (table(columns, &markup)) }
         @else if next.is_some() { (empty("Nothing so far", "No item matches in this part of the range. The next page continues the search.")) }

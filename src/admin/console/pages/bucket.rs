@@ -36,6 +36,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         busiest(visit, &bucket),
         grants::of_bucket(visit, &bucket),
     );
+
     let quota = |used, limit: Option<u64>, unit: fn(u64) -> String| match limit {
         Some(limit) => {
             html! { (usage_bar(used, limit)) "Quota: " (unit(used)) " of " (unit(limit)) " used" }
@@ -62,6 +63,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             }
         }))
     };
+
     Ok(Page {
         title: display_name(&bucket.global_aliases, &bucket.id),
         parents: vec![("Buckets".to_owned(), url("/buckets", &[]))],
@@ -132,6 +134,7 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
             &html! { p.hint { "The bucket is empty." } },
         ));
     };
+
     let columns = [
         ("Partition", ""),
         ("Items", "num"),
@@ -162,6 +165,7 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
 /// asked to.
 async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Markup, CallFailure> {
     visit.api.require("GetTop")?;
+
     let mut sums: BTreeMap<String, (u64, u64)> = BTreeMap::new();
     let mut users = Vec::new();
     if visit.query.has("sample") {
@@ -181,8 +185,10 @@ async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
             }
         }
     }
+
     let mut rows = Vec::from_iter(sums);
     rows.sort_by_key(|(_, (reads, writes))| Reverse(reads.saturating_add(*writes)));
+
     let rate = |count: u64| format!("{:.1}", count as f64 / f64::from(TOP_SECONDS_DEFAULT));
     let columns = [("Partition", ""), ("Reads/s", "num"), ("Writes/s", "num")];
     let user_columns = [

@@ -59,6 +59,7 @@ pub(super) async fn list(
             "A bucket holds the items of one application. `troupe bucket create NAME` creates one.";
         return Ok(html! { section.card { (empty("No buckets yet", hint)) } });
     }
+
     let search = visit.query.text("q").trim().to_lowercase();
     let order = visit.query.text("order");
     buckets.retain(|bucket| {
@@ -68,6 +69,7 @@ pub(super) async fn list(
                 .iter()
                 .any(|name| name.contains(&search))
     });
+
     buckets.sort_by_cached_key(|bucket| {
         let totals = bucket.totals.unwrap_or_default();
         let weight = match order {
@@ -81,6 +83,7 @@ pub(super) async fn list(
             display_name(&bucket.global_aliases, &bucket.id),
         )
     });
+
     let columns = [
         ("Name", ""),
         ("Size", "num"),

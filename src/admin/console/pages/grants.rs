@@ -107,6 +107,7 @@ fn section<'n>(
     };
     let may_deny = visit.may("DenyBucketKey");
     let columns = [(noun, ""), ("May", ""), ("Change", "end")];
+
     let row = |row: &GrantRow<'_>| {
         let ApiBucketKeyPerm { read, write, owner } = row.permissions;
         let held = [
@@ -128,6 +129,7 @@ fn section<'n>(
             }
         }
     };
+
     let form = html! {
         label { (noun) " name or id" input name="other" list="names" required autocomplete="off"; }
         datalist id="names" { @for name in names.take(SUGGESTIONS_MAX).filter(|name| plain(name) == *name) { option value=(name) {} } }
@@ -136,6 +138,7 @@ fn section<'n>(
         (checkbox("Lift a restriction to a prefix", "whole_bucket", false))
         button.primary { "Grant" }
     };
+
     let link = |from: &str| visit.query.url(side.path(), &["id"], &[("from", from)]);
     html! {
         section.card {
@@ -200,6 +203,7 @@ async fn change(
     if permissions == ApiBucketKeyPerm::default() {
         return Err(invalid("choose at least one permission"));
     }
+
     let (bucket_id, access_key_id) = if side == Side::Bucket {
         (own.to_owned(), other)
     } else {
@@ -214,6 +218,7 @@ async fn change(
         prefix,
         whole_bucket,
     };
+
     visit.api.post::<IgnoredAny>(call, &[], &request).await?;
     Ok(Done::new(
         url(side.path(), &[("id", own)]),

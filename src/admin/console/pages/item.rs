@@ -4,7 +4,8 @@
 //! in between. A sibling would break a lock or a counter that applications write with conditions.
 
 use super::browse::parents;
-use super::snippets::{self, fingerprint, read_when_changed};
+use super::changes::{fingerprint, read_when_changed};
+use super::snippets;
 use crate::CallFailure;
 use crate::console::fields::{Fields, failure, invalid, url};
 use crate::console::frame::{Page, Updates};
@@ -36,6 +37,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure>
     let read = async || Ok(visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?);
     let (item, seen) =
         read_when_changed(visit, (&partition, Some(sort_key.as_str())), read).await?;
+
     let is_editing = query.has("edit") && visit.may(WRITE_ITEMS);
     let values = if query.has("whole") {
         value_card(
@@ -52,6 +54,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure>
         div.sections id="values" data-live { (values) }
         @if !is_editing { (snippets::of_item(visit)) }
     };
+
     // A page of one value names it by its content, so it cannot follow a change.
     let updates = if query.has("whole") {
         Updates::Never
@@ -93,7 +96,9 @@ pub(super) fn new_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
 pub(super) async fn download(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure> {
     let (partition, sort_key) = address(visit, READ_ITEMS, &visit.query)?;
     let item = visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?;
+    // The token may have been revoked while the read waited.
     visit.api.require(READ_ITEMS)?;
+
     let bytes = chosen(visit, &item, "value")?
         .bytes
         .clone()
@@ -104,6 +109,7 @@ pub(super) async fn download(visit: &Visit<'_>) -> Result<HttpResponse, CallFail
         .take(64)
         .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
         .collect();
+
     let response = HttpResponse::Ok()
         .content_type("application/octet-stream")
         .insert_header((
@@ -164,6 +170,7 @@ fn values(visit: &Visit<'_>, item: &ItemView) -> Markup {
         .ok()
         .filter(|from| *from < siblings)
         .unwrap_or(0usize);
+
     let bytes_each = (VALUES_BYTES_MAX / siblings.clamp(1, SIBLINGS_MAX)).max(CELL_BYTES_MAX);
     // Long keys make each link of the page long.
     let bytes_max = LIST_BYTES_MAX
@@ -181,6 +188,7 @@ fn values(visit: &Visit<'_>, item: &ItemView) -> Markup {
             value_card(visit, &title, value, bytes_each)
         },
     );
+
     let link = |from: usize| {
         query.url(
             "/item",
@@ -189,6 +197,7 @@ fn values(visit: &Visit<'_>, item: &ItemView) -> Markup {
         )
     };
     let next = next.map(|(at, _)| at);
+
     html! {
         @if siblings > 1 {
             p.note.warning {
@@ -232,6 +241,7 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
     let Some(bytes) = &value.bytes else {
         return html! { section.card.value { div.heading { h2 { (title) } } p { (badge(Tone::Bad, "deleted")) } } };
     };
+
     let id = value_id(value);
     let format = ValueFormat::of(bytes, visit.query.text("as"));
     let query = &visit.query;
@@ -243,6 +253,7 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
         .filter(|from| is_whole && *from < bytes.len())
         .unwrap_or(0);
     let (content, next) = stored_text::value(bytes, format, from, bytes_max);
+
     let link = |path, name| query.url(path, ITEM, &[(name, &id), ("as", query.text("as"))]);
     let page_link = |at: usize| format!("{}&at={at}", link("/item", "whole"));
     let position = format!(
@@ -250,6 +261,7 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
         count(from as u64 + 1),
         count(next.unwrap_or(bytes.len()) as u64)
     );
+
     html! {
         section.card.value {
             div.heading {
@@ -276,6 +288,7 @@ fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
         .ok()
         .and_then(|value| value.bytes.as_deref())
         .unwrap_or_default();
+
     let form = html! {
         (etag_field(item.etag))
         @if value.is_err() && visit.query.text("edit") != "new" { p.note.warning { "The item has changed. Its present values are below." } }
@@ -285,6 +298,7 @@ fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
             a.button href=(visit.query.url("/item", ITEM, &[])) { "Cancel" }
         }
     };
+
     card(
         if item.values.len() > 1 {
             "Merge"
@@ -397,6 +411,7 @@ async fn write(
     let etag = ETag::from_digits(form.text("etag")).map_err(|_| {
         invalid("the form lacks the ETag of the item, and nothing was done: reload the page")
     })?;
+
     match visit
         .items(WRITE_ITEMS)?
         .write(&partition, &sort_key, etag, value)
@@ -409,6 +424,7 @@ async fn write(
         }
         written => written?,
     }
+
     let item = [
         ("bucket", visit.query.text("bucket")),
         ("pk", partition.key.as_str()),

@@ -28,6 +28,7 @@ pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         key.name.to_lowercase().contains(&search) || key.id.to_lowercase().starts_with(&search)
     });
     keys.sort_by(|a, b| a.name.cmp(&b.name));
+
     let columns = [
         ("Name", ""),
         ("Id", "wide"),
@@ -44,6 +45,7 @@ pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             }
         }
     };
+
     let link = |from: &str| visit.query.url("/keys", &["q"], &[("from", from)]);
     let body = html! {
         section.card {
@@ -55,6 +57,7 @@ pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             }
         }
     };
+
     let actions = html! {
         @if visit.may("CreateKey") { (popup(visit, ("New key", "primary"), &url("/key/create", &[]), &key_form("", "", "Create the key"))) }
     };
@@ -69,6 +72,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let key: GetKeyInfoResponse = visit.api.get("GetKeyInfo", &id).await?;
     let grants = grants::of_key(visit, &key).await;
     let limits = key.limits.unwrap_or_default();
+
     let body = html! {
         (card("About", &html! {
             dl.facts {
@@ -82,6 +86,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         }))
         (grants)
     };
+
     let actions = html! {
         @if visit.may("UpdateKey") {
             (popup(visit, ("Rename or expire", ""), &url("/key/update", &id), &key_form(&key.name, key.expiration.as_deref().unwrap_or_default(), "Save")))
@@ -93,6 +98,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             }))
         }
     };
+
     let title = if key.name.is_empty() {
         key.access_key_id
     } else {
@@ -187,6 +193,7 @@ pub(super) async fn set_limits(visit: &Visit<'_>, form: &Fields) -> Result<Done,
         bytes_per_second: Some(bytes("bytes")?),
         stored_bytes: Some(bytes("stored")?),
     });
+
     visit
         .api
         .post::<IgnoredAny>(

@@ -34,6 +34,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         .get::<GetClusterStatusResponse>("GetClusterStatus", &[])
         .await;
     let nodes = status.map(|status| status.nodes).unwrap_or_default();
+
     let is_staged = layout.has_staged();
     let preview = if is_staged {
         Some(visit.api.get::<Preview>(PREVIEW, &[]).await)
@@ -45,6 +46,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         _ => None,
     };
     let history = history(visit).await;
+
     let capacity = size(layout.partition_size.saturating_mul(SHARD_COUNT as u64));
     let zones = layout
         .roles
@@ -62,6 +64,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         (roles(visit, &layout, next, &nodes))
         div.sections id="history" data-live { (or_reason("Versions", history)) }
     };
+
     let copies = layout
         .staged_parameters
         .as_ref()
@@ -75,6 +78,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             }))
         }
     };
+
     // A preview computes an assignment, which is too much work to repeat every few seconds.
     let updates = if is_staged {
         Updates::Never
@@ -99,6 +103,7 @@ fn staged(
             .staged_parameters
             .clone()
             .is_some_and(|next| are_weaker(&layout.parameters.clone().into(), &next.into()));
+
     html! {
         section.card.staged {
             h2 { "Staged for version " (version) }
@@ -150,6 +155,7 @@ fn roles(
     let ids: BTreeSet<_> = known
         .chain(layout.staged_role_changes.iter().map(|change| &change.id))
         .collect();
+
     let may_stage = visit.may("UpdateClusterLayout");
     let columns = [
         ("Node", ""),
@@ -173,6 +179,7 @@ fn roles(
         };
         let now = shards(layout);
         let then = shards(next.unwrap_or(layout));
+
         html! {
             tr {
                 td {
@@ -192,6 +199,7 @@ fn roles(
             }
         }
     };
+
     let columns = &columns[..3 + usize::from(may_stage)];
     let link = |from: &str| url("/layout", &[("from", from)]);
     card(
@@ -224,6 +232,7 @@ fn role_form(
         .next_role(id)
         .map(|next| (next.zone, next.capacity, next.tags.join(", ")))
         .unwrap_or_default();
+
     let content = html! {
         (field("Zone", "zone", &zone, "paris"))
         (field("Capacity", "capacity", &capacity.map(super::bucket::exact_size).unwrap_or_default(), "500 GB"))
@@ -236,6 +245,7 @@ fn role_form(
             }
         }
     };
+
     popup(
         visit,
         (if role.is_some() { "Edit" } else { "Assign" }, ""),
@@ -247,6 +257,7 @@ fn role_form(
 async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
     let history: GetClusterLayoutHistoryResponse =
         visit.api.get("GetClusterLayoutHistory", &[]).await?;
+
     let mut under_way = html! {};
     if history.update_trackers.is_some() {
         let busy = LocalListWorkersRequest {
@@ -262,6 +273,7 @@ async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
             .api
             .post::<ApplyClusterLayoutResponse>("WithdrawClusterLayout", &[], &dry_run)
             .await;
+
         let version = history.current_version.to_string();
         under_way = html! {
             section.card.staged {
@@ -276,6 +288,7 @@ async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
             (or_reason("Repairs", workers.map(|workers| repairs(&workers))))
         };
     }
+
     let columns = [
         ("Version", ""),
         ("State", ""),
@@ -307,6 +320,7 @@ pub(super) async fn assign(visit: &Visit<'_>, form: &Fields) -> Result<Done, Cal
         (false, Some(Bytes(bytes))) => Some(bytes),
         (false, None) => return Err(invalid("give a capacity, or make the node a gateway")),
     };
+
     let tags = form
         .text("tags")
         .split(',')

@@ -4,6 +4,7 @@ mod activity;
 mod browse;
 mod bucket;
 mod buckets;
+mod changes;
 mod grants;
 mod item;
 mod keys;

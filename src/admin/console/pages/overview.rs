@@ -33,6 +33,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Page {
         api.get("GetTraffic", ALL_NODES),
         api.post("ListWorkers", ALL_NODES, &busy),
     );
+
     let body = html! {
         div.sections id="overview" data-live {
             (or_reason("Health", health.map(|health| verdict(&health))))
@@ -77,6 +78,7 @@ fn verdict(health: &GetClusterHealthResponse) -> Markup {
         }
         _ => (Tone::Bad, "Some requests fail"),
     };
+
     let of =
         |part: usize, whole: usize| format!("{} of {}", count(part as u64), count(whole as u64));
     html! {
@@ -110,6 +112,9 @@ fn alarms(
         }
         (Err(failure), None) => return Err(failure),
     };
+
+    // Equal findings of several nodes share a row. The key sorts them by urgency: critical,
+    // warning, notice.
     let mut reporters: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for (node, findings) in &by_node {
         for FindingResp { severity, text, .. } in findings {
@@ -119,6 +124,7 @@ fn alarms(
                 .push(node);
         }
     }
+
     let (rows, left_out) = fit(
         &reporters,
         (usize::MAX, SIDE_LIST_BYTES_MAX),
@@ -136,6 +142,7 @@ fn alarms(
             html! { li { (badge(tone, severity)) p { (sentence(&with_short_ids(text))) small { "Reported by " (by) } } } }
         },
     );
+
     let list = html! {
         ul.alarms { (rows) }
         @if left_out.is_some() { (more("troupe alarms")) }
@@ -163,6 +170,7 @@ fn nodes(status: &GetClusterStatusResponse) -> Markup {
             .or_default()
             .push(node);
     }
+
     let content = html! {
         div.zones {
             @for (zone, nodes) in &zones {
@@ -185,6 +193,7 @@ fn node_tile(node: &NodeResp) -> Markup {
         None if node.draining => "Hands over its data".to_owned(),
         None => "No role".to_owned(),
     };
+
     html! {
         li.down[!node.is_up] {
             p { strong { (cell(node.hostname.as_deref().unwrap_or("unknown host"))) } (node_state(node)) }
@@ -230,6 +239,7 @@ pub(super) fn repairs(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
             &html! { p.hint { "No node that answers is repairing or moving data." } },
         );
     }
+
     let columns = [("Work", ""), ("Node", "wide"), ("Progress", "")];
     let table = bounded_table(
         &columns,
@@ -271,6 +281,7 @@ fn traffic_plot(nodes: &MultiResponse<TrafficResp>) -> Markup {
         minutes[(TRAFFIC_MINUTES - 1 - age) as usize].add(minute);
         hour.add(minute);
     }
+
     let bounds = nodes
         .success
         .values()
@@ -287,6 +298,7 @@ fn traffic_plot(nodes: &MultiResponse<TrafficResp>) -> Markup {
         100.0 * hour.refused as f64 / hour.requests.max(1) as f64
     );
     let slowest = series(&|minute| minute.latency_us(0.99, bounds).unwrap_or(0.0));
+
     html! {
         div.plots {
             (plot(("Requests", "neutral"), (&count(hour.requests), "in the last hour"), &series(&|m| m.requests as f64), &per_minute))
@@ -308,6 +320,7 @@ fn plot(
     } else {
         "none".to_owned()
     };
+
     html! {
         section.card.plot {
             h2 { (title) }

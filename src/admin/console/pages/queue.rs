@@ -30,6 +30,7 @@ pub(super) async fn summary(
     } else if keys.is_empty() {
         return Ok(None);
     }
+
     let jobs: Vec<_> = keys.iter().filter_map(|key| JobKey::parse(key)).collect();
     let number = |wanted| count(jobs.iter().filter(|job| state(job) == wanted).count() as u64);
     let oldest = jobs.first().filter(|job| state(job) == "due");

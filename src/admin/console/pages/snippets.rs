@@ -1,18 +1,13 @@
 //! "Copy as": the read that a page shows, for curl, `k2v-cli` and Python. The snippets use the
 //! variables that `troupe dev` prints, and hold no secret.
 
-use crate::CallFailure;
-use crate::console::limits::{SNIPPETS_BYTES_MAX, WATCH_CHECK_INTERVAL, WATCH_TIMEOUT};
+use crate::console::limits::SNIPPETS_BYTES_MAX;
 use crate::console::stored_text::is_invisible;
 use crate::console::visit::Visit;
 use crate::console::widgets::copyable;
-use crate::endpoint::READ_ITEMS;
 use maud::{Markup, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::fmt::Write;
-use std::hash::{DefaultHasher, Hash, Hasher};
-use tokio::time::{sleep, timeout};
-use troupe_base::ids::Partition;
 use troupe_gateway::http::k2v::Listing;
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
@@ -37,6 +32,7 @@ pub(super) fn of_item(visit: &Visit<'_>) -> Markup {
             &serde_json::json!({ "partitionKey": pk, "start": sk, "singleItem": true }),
         ),
     };
+
     let cli = format!(
         "k2v-cli --bucket {bucket} get -- {} {}",
         shell(pk),
@@ -59,6 +55,7 @@ pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Markup {
     let mut query = serde_json::json!({ "partitionKey": pk });
     let mut options = String::new();
     let mut arguments = Vec::new();
+
     for (name, key) in [
         ("prefix", &listing.prefix),
         ("start", &listing.start),
@@ -74,6 +71,7 @@ pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Markup {
         options += " --reverse";
         arguments.push("reverse=True".to_owned());
     }
+
     let program = format!(
         "{}for item in kv[{}].items({}):\n    print(item)",
         python_start(bucket),
@@ -119,16 +117,14 @@ fn python_start(bucket: &str) -> String {
 /// One word for bash or zsh. Invisible characters are written as bytes, so what is pasted is what
 /// was seen.
 fn shell(text: &str) -> String {
-    if !text.is_empty()
-        && text
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-_./:@".contains(c))
-    {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
         return text.to_owned();
     }
     if !text.contains(|c| is_invisible(c) || c == '\'') {
         return format!("'{text}'");
     }
+
     let mut word = "$'".to_owned();
     for c in text.chars() {
         if is_invisible(c) || matches!(c, '\'' | '\\' | '!') {
@@ -151,50 +147,6 @@ fn python(text: &str) -> String {
         _ => c.to_string(),
     });
     format!("\"{}\"", escaped.collect::<String>())
-}
-
-/// Identifies what a page shows. It is compared only by the process that computed it.
-pub(super) fn fingerprint(content: &impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    content.hash(&mut hasher);
-    hasher.finish()
-}
-
-/// Returns the result of `read` and its fingerprint. If that is the query's `seen`, it first waits
-/// for a change among the sort keys with this prefix, for [`WATCH_TIMEOUT`] at most.
-pub(super) async fn read_when_changed<T: Hash>(
-    visit: &Visit<'_>,
-    (partition, prefix): (&Partition, Option<&str>),
-    read: impl AsyncFn() -> Result<T, CallFailure>,
-) -> Result<(T, u64), CallFailure> {
-    if let Some(seen) = visit.query.parsed::<u64>("seen", "a number")? {
-        let range = Listing {
-            prefix: prefix.map(str::to_owned),
-            ..Listing::default()
-        };
-        // Subscribing comes first, so that no change falls between the read and the wait.
-        let mut subscription = visit
-            .items(READ_ITEMS)?
-            .subscribe(partition, &range)
-            .await?;
-        let is_unchanged = fingerprint(&read().await?) == seen;
-        if is_unchanged {
-            let stopping = async {
-                while visit.console.admin.node.status().not_serving.is_none() {
-                    sleep(WATCH_CHECK_INTERVAL).await;
-                }
-            };
-            tokio::select! {
-                _ = timeout(WATCH_TIMEOUT, subscription.wait()) => {}
-                () = stopping => {}
-            }
-        }
-    }
-    let content = read().await?;
-    // The token may have been revoked while the read waited.
-    visit.api.require(READ_ITEMS)?;
-    let fingerprint = fingerprint(&content);
-    Ok((content, fingerprint))
 }
 
 #[cfg(test)]
