@@ -120,6 +120,7 @@ impl ContinuousBackup {
         let (id, _) = service.membership()?;
         history::claim(Cluster(service), id, &repository, Some(service.node), false).await?;
         self.stand_by(&repository).await?;
+
         let leases = &Leases::new(&repository);
         let meter = &Meter::default();
         let is_outranked = |others: &[Lease]| {
@@ -128,13 +129,13 @@ impl ContinuousBackup {
         };
         let ship = async {
             let (_, others) = leases.take(Purpose::Ship(service.node)).await?;
-            if is_outranked(&others)
-                || others
-                    .iter()
-                    .any(|lease| lease.purpose == Purpose::Ship(service.node))
-            {
+            let has_earlier_run = others
+                .iter()
+                .any(|lease| lease.purpose == Purpose::Ship(service.node));
+            if is_outranked(&others) || has_earlier_run {
                 return Ok(());
             }
+
             log::info!("this node ships the continuous backup to {}", self.location);
             status.lock().shipper = Some(service.node);
             let shipper = Some(service.node);
@@ -159,6 +160,7 @@ impl ContinuousBackup {
                 };
                 ControlFlow::Continue(())
             };
+
             let outranked = async {
                 // Only a lease that is being renewed counts: a node that has restarted may have
                 // left one behind.
@@ -187,12 +189,14 @@ impl ContinuousBackup {
             if let Some(time) = newest.and_then(|newest| self.by_own_clock(newest.complete_until)) {
                 status.lock().newest = Some(time);
             }
+
             leases.observe().await?;
             let mut in_force = leases.active.take();
             if self.other_shipper(&in_force).is_none() {
                 in_force = leases.in_force().await?;
             }
             let shipper = self.other_shipper(&in_force);
+
             // The leases of this node's earlier runs would keep the other nodes and a prune
             // waiting.
             for own in in_force
@@ -202,11 +206,13 @@ impl ContinuousBackup {
                 leases.remove(own.run, Purpose::Scan).await?;
                 leases.remove(own.run, own.purpose).await?;
             }
+
             let Some(shipper) = shipper else {
                 return Ok(());
             };
             status.lock().shipper = Some(shipper);
             status.lock().failure = None;
+
             let next_look = Instant::now() + pause;
             pause = STANDBY_LOOK.min(2 * pause);
             while Instant::now() < next_look && service.replicas.reaches(shipper) {

@@ -32,11 +32,14 @@ pub(crate) async fn claim(
         let digest = Sha256::digest(encode(&(id, user, repository.location.absolute())));
         RunId(u64::from_be_bytes(std::array::from_fn(|at| digest[at])))
     };
+
     let noted: Option<u64> = cluster.ask(Request::Noted(note_of(shipper))).await?;
     let is_unused = noted == Some(0);
     repository.claim(id, !is_unused && !is_new).await?;
+
     if is_unused {
-        // A cluster whose disks fail needs its backups most, so it goes on.
+        // The backup goes on even if the note is not stored: a cluster whose disks fail needs it
+        // most.
         for user in [None, shipper] {
             let _: bool = cluster
                 .ask(Request::Note {
@@ -71,11 +74,16 @@ pub(crate) async fn check(
 
     let mut known_runs = BTreeSet::new();
     for manifest in recent {
-        if !known_runs.contains(&manifest.run)
-            && let Some(body) = repository.get_if_intact(Name::Manifest(manifest)).await?
-            && known_runs.insert(manifest.run)
-            && is_unknown(cluster, manifest, &body).await?
-        {
+        // Only the newest intact manifest of each run is checked.
+        if known_runs.contains(&manifest.run) {
+            continue;
+        }
+        let Some(body) = repository.get_if_intact(Name::Manifest(manifest)).await? else {
+            continue;
+        };
+        known_runs.insert(manifest.run);
+
+        if is_unknown(cluster, manifest, &body).await? {
             if !repository.has(Name::Fork).await? {
                 repository.put(Name::Fork, &()).await?;
             }

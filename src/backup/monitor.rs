@@ -16,7 +16,7 @@ use troupe_control::Command;
 pub struct BackupMonitor {
     service: BackupService,
     has_repository: bool,
-    /// When this node last missed no node for the backup; at first, its start.
+    /// The last time at which no node for the backup was missing; at first, this node's start.
     attended: Progress<Instant>,
 }
 

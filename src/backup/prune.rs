@@ -1,5 +1,5 @@
-//! Deletes old backups, and then the objects that no backup needs. An interruption leaves only
-//! objects too many.
+//! Deletes old backups, and then the objects that no backup needs. An interruption leaves unneeded
+//! objects behind, but no backup that lacks one.
 
 use crate::error::BackupError;
 use crate::limits::{DELETIONS_MAX, PRUNE_GAP, RETRY_PAUSE};
@@ -70,12 +70,14 @@ pub fn prune<'a>(
             // is left alone.
             let runs = repository.folders("runs").await?;
             let (now, running) = exclude_scans(leases, meter).await?;
+
             meter.begin("Finding what is needed", 0);
             // One clock that is ahead must not make all backups old.
             let now = now.min(BackupTime::now());
             let cutoff = find_cutoff(repository, now, retention.keep).await?;
             let thin_day = retention.thin.map_or(0, |thin| now.minus(thin).day());
             let (mut pruned, old, needed) = mark(repository, cutoff, thin_day, running).await?;
+
             let mut receipts = Vec::new();
             let mut unneeded = Vec::new();
             let mut objects = stream::iter(runs)
@@ -93,20 +95,24 @@ pub fn prune<'a>(
                     }
                 }
             }
-            // Otherwise an older backup may be the last that can be restored.
+
+            // If the newest backup lacks an object, an older one may be the last that can be
+            // restored.
             if let Some(newest) = repository.manifests().try_next().await? {
                 repository.check_complete(newest).await?;
             }
+
+            // In this order, an interruption leaves no receipt without its manifest, and no
+            // manifest without its objects.
             let steps = [receipts, old, unneeded];
             meter.begin(
                 "Deleting objects",
                 steps.iter().map(|names| names.len() as u64).sum(),
             );
-            for names in steps
-                .iter()
-                .flat_map(|names| names.chunks(DELETIONS_MAX))
-                .filter(|_| !is_dry_run)
-            {
+            if is_dry_run {
+                return Ok(pruned);
+            }
+            for names in steps.iter().flat_map(|names| names.chunks(DELETIONS_MAX)) {
                 leases.check()?;
                 repository.delete(names).await?;
                 meter.advance(names.len() as u64);
@@ -124,17 +130,19 @@ async fn exclude_scans(
 ) -> Result<(BackupTime, BTreeSet<RunId>), BackupError> {
     loop {
         let (now, others) = leases.take(Purpose::Prune).await?;
-        if others
+        let only_shippers = others
             .iter()
-            .all(|lease| matches!(lease.purpose, Purpose::Ship(_)))
-        {
+            .all(|lease| matches!(lease.purpose, Purpose::Ship(_)));
+        if only_shippers {
             return Ok((now, others.iter().map(|lease| lease.run).collect()));
         }
+
         // A scan goes first, and of two prunes the one with the lower id.
-        if others.iter().any(|lease| {
+        let must_yield = others.iter().any(|lease| {
             lease.purpose == Purpose::Scan
                 || (lease.purpose == Purpose::Prune && lease.run < leases.run)
-        }) {
+        });
+        if must_yield {
             leases.release(Purpose::Prune).await;
         }
         meter.begin(
@@ -182,6 +190,7 @@ async fn mark(
     let mut has_whole = false;
     let mut buckets = BTreeSet::new();
     let mut kept_runs = BTreeSet::new();
+
     let manifests: Vec<Manifest> = repository.manifests().try_collect().await?;
     let mut next_day: &[Manifest] = &[];
     for of_day in manifests.chunk_by(|a, b| (a.generation, a.day()) == (b.generation, b.day())) {
@@ -193,6 +202,7 @@ async fn mark(
             BTreeSet::new()
         };
         next_day = of_day;
+
         for &manifest in of_day {
             let is_wanted = daily.is_empty() || daily.contains(&manifest);
             // A run in progress builds on all since its last backup of every bucket.
@@ -201,6 +211,8 @@ async fn mark(
                 .get(&manifest.run)
                 .is_some_and(Option::is_none);
             let mut is_kept = is_built_on || (is_wanted && !cutoff.covers(manifest));
+            // A restore to the cutoff takes each bucket from the newest backup that has it, so
+            // older ones stay until one holds all buckets.
             if is_wanted && cutoff.covers(manifest) && !has_whole {
                 let contents = repository.contents(manifest).await?;
                 let known = buckets.len();
@@ -208,6 +220,7 @@ async fn mark(
                 has_whole = contents.is_whole;
                 is_kept |= has_whole || buckets.len() > known || kept_runs.contains(&manifest.run);
             }
+
             if is_kept {
                 needed
                     .old_manifests
@@ -221,6 +234,7 @@ async fn mark(
             }
         }
     }
+
     old.reverse();
     Ok((
         Pruned {
@@ -287,6 +301,7 @@ impl Needed {
         if !self.contents.insert((manifest.run, manifest.contents)) {
             return Ok(());
         }
+
         let backup = repository.backup(manifest).await?;
         for bucket in backup.buckets() {
             for (run, numbers) in bucket.ranges() {
@@ -301,10 +316,9 @@ impl Needed {
                 self.items.extend(chunks.into_iter().chain(lists));
             }
         }
-        if let Some(newest) = self
-            .running
-            .get_mut(&manifest.run)
-            .filter(|_| backup.contents.is_whole)
+
+        if backup.contents.is_whole
+            && let Some(newest) = self.running.get_mut(&manifest.run)
         {
             newest.get_or_insert(backup);
         }
@@ -317,6 +331,7 @@ impl Needed {
                 .get(&run)
                 .is_some_and(|newest| number >= newest.as_ref().map_or(0, next))
         };
+
         match name {
             Name::Items(id) => self.items.contains(&id),
             Name::Contents(run, number) | Name::Catalog(run, number) => {

@@ -102,20 +102,19 @@ pub fn verify<'a>(
             Some(time) => Some(PointInTime::among(&repository.matches(time).await?, time)),
             None => None,
         };
-        let (result, read, faults, bases, ranges, runs, has_omission) = Default::default();
-        let current = Some(BTreeSet::new());
         let mut verifier = Verifier {
             repository,
             since,
-            result,
-            read,
-            faults,
-            bases,
-            ranges,
-            runs,
-            current,
-            has_omission,
+            result: Verification::default(),
+            read: BTreeSet::new(),
+            faults: BTreeMap::new(),
+            bases: BTreeMap::new(),
+            ranges: BTreeMap::new(),
+            runs: BTreeMap::new(),
+            current: Some(BTreeSet::new()),
+            has_omission: false,
         };
+
         verifier.read_all(meter).await?;
         meter.begin("Looking for missing objects", 0);
         verifier.is_faulty(Name::Repository).await?;
@@ -128,6 +127,7 @@ pub fn verify<'a>(
         while let Some((manifest, body)) = manifests.try_next().await? {
             verifier.visit(manifest, body).await?;
         }
+
         let Verifier {
             mut result,
             mut faults,
@@ -156,6 +156,7 @@ impl Verifier<'_> {
                 .try_fold(0, |sum, (_, bytes)| ready(Ok(sum + bytes)))
                 .await?,
         );
+
         let read = async |(name, bytes)| match name {
             // It is read when it is visited.
             Name::Manifest(_) => Ok((name, bytes, Ok(()))),
@@ -223,6 +224,7 @@ impl Verifier<'_> {
             // A prune has deleted both since the listing.
             return Ok(());
         }
+
         self.result.backups += 1;
         if self.since.is_none_or(|since| manifest.point() >= since) {
             self.result.has_intact_since |= faults.is_empty();
@@ -244,14 +246,15 @@ impl Verifier<'_> {
         manifest: Manifest,
         body: ManifestBody,
     ) -> Result<Vec<Name>, BackupError> {
-        if self
+        let is_visited = self
             .runs
             .get(&manifest.run)
-            .is_none_or(|later| later.number != manifest.contents)
-        {
+            .is_some_and(|later| later.number == manifest.contents);
+        if !is_visited {
             let visited = self.visit_contents(manifest).await?;
             self.runs.insert(manifest.run, visited);
         }
+
         let visited = &self.runs[&manifest.run];
         let mut faults = visited.faults.clone();
         let Some(contents) = visited.contents.clone() else {
@@ -264,6 +267,7 @@ impl Verifier<'_> {
             return Ok(vec![name]);
         };
         self.note_age(&backup);
+
         for bucket in backup.buckets() {
             for (run, numbers) in bucket.ranges() {
                 let name = |number| Name::Changes(run, bucket.id, number);
@@ -299,19 +303,21 @@ impl Verifier<'_> {
             return;
         };
         self.result.all_as_of.get_or_insert(manifest.time);
-        for bucket in contents
-            .buckets
-            .keys()
-            .filter(|bucket| current.insert(**bucket))
-        {
-            self.result.all_as_of = Some(manifest.time);
-            self.result.stalest_bucket = Some(bucket.to_string());
+        for bucket in contents.buckets.keys() {
+            let is_first_seen = current.insert(*bucket);
+            if is_first_seen {
+                self.result.all_as_of = Some(manifest.time);
+                self.result.stalest_bucket = Some(bucket.to_string());
+            }
         }
+
         self.has_omission |= contents.shipper.is_some() && !contents.is_whole;
         if self.has_omission {
             self.result.all_as_of = contents.is_whole.then_some(manifest.time);
         }
-        self.current.take_if(|_| contents.is_whole);
+        if contents.is_whole {
+            self.current = None;
+        }
     }
 
     async fn visit_contents(&mut self, manifest: Manifest) -> Result<VisitedContents, BackupError> {

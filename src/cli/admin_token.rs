@@ -152,6 +152,7 @@ async fn create(client: &Client, args: CreateTokenArgs) -> Result<Report, CliErr
         scope: args.scope,
     };
     let made: CreateAdminTokenResponse = client.post("CreateAdminToken", &[], &request).await?;
+
     if !has_scope {
         eprintln!(
             "warning: without --scope, this token may make every call, and so read every key's secret: \
@@ -189,6 +190,7 @@ async fn delete(
     let token = find(client, token).await?;
     let id = id_of(&token);
     let descendants = token.descendants.join("\n");
+
     let others = if with_descendants {
         " and all tokens that descend from it"
     } else {
@@ -205,6 +207,7 @@ async fn delete(
             Err(error) => return Err(error),
         }
     }
+
     let query = [
         ("id", id.as_str()),
         (
@@ -215,6 +218,7 @@ async fn delete(
     client
         .post::<()>("DeleteAdminToken", &query, &json!({}))
         .await?;
+
     let mut text = format!("Admin token {id} was deleted.");
     if !descendants.is_empty() {
         let fate = if with_descendants {

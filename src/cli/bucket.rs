@@ -234,6 +234,7 @@ async fn undelete(client: &Client, name: Option<String>, alias: &str) -> Result<
             table(&["ID", "Deleted", "Global aliases"], rows),
         ));
     };
+
     deleted.retain(|bucket| bucket.id == name || bucket.global_aliases.contains(&name));
     let [bucket] = &deleted[..] else {
         return Err(CliError::WhichDeleted {
@@ -241,14 +242,9 @@ async fn undelete(client: &Client, name: Option<String>, alias: &str) -> Result<
             count: deleted.len(),
         });
     };
-    match client
-        .post(
-            "UndeleteBucket",
-            &[("id", &bucket.id), ("globalAlias", alias)],
-            &json!({}),
-        )
-        .await
-    {
+
+    let query = [("id", bucket.id.as_str()), ("globalAlias", alias)];
+    match client.post("UndeleteBucket", &query, &json!({})).await {
         Err(ClientError::Refused {
             status: status @ StatusCode::CONFLICT,
             mut message,
@@ -313,6 +309,7 @@ async fn list(client: &Client) -> Result<Report, CliError> {
             size,
         ]
     });
+
     let text = table(
         &[
             "ID",
@@ -370,6 +367,7 @@ fn show(bucket: &GetBucketInfoResponse) -> Report {
     ]);
     let mut text =
         format!("==== BUCKET INFORMATION ====\n{head}\n\n==== KEYS FOR THIS BUCKET ====\n");
+
     let rows = bucket.keys.iter().map(|key| {
         let local = key.bucket_local_aliases.join(",");
         vec![
@@ -436,6 +434,7 @@ async fn unalias(client: &Client, args: UnaliasArgs) -> Result<Report, CliError>
             )
         }
     };
+
     let bucket: GetBucketInfoResponse = client.post("RemoveBucketAlias", &[], &request).await?;
     Ok(Report::new(
         &bucket,
@@ -474,6 +473,7 @@ async fn change_permissions(
     if permissions == ApiBucketKeyPerm::default() {
         return Err(CliError::NoPermission(verb));
     }
+
     let bucket = find_bucket(client, &args.bucket).await?;
     let key = find_key(client, &args.key).await?;
     let access_key_id = key.access_key_id;
@@ -485,6 +485,7 @@ async fn change_permissions(
         whole_bucket: extent.whole_bucket,
     };
     let bucket: GetBucketInfoResponse = client.post(call, &[], &request).await?;
+
     let is_key = |key: &&GetBucketInfoKey| key.access_key_id == access_key_id;
     let now = bucket
         .keys
@@ -536,6 +537,7 @@ async fn cors(client: &Client, args: CorsArgs) -> Result<Report, CliError> {
         // The third action: `--clear`.
         None => Vec::new(),
     };
+
     let count = rules.len();
     let request = UpdateBucketRequestBody {
         cors_rules: Some(rules),

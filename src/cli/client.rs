@@ -163,6 +163,7 @@ impl Client {
         if status.is_success() {
             return Ok(body);
         }
+
         let ErrorBody {
             message,
             request_id,
@@ -222,6 +223,7 @@ impl Client {
             })
         };
         let cause = causes().last().map(ToString::to_string).unwrap_or_default();
+
         if error.is_builder() {
             return ClientError::TooLong;
         }
@@ -235,6 +237,7 @@ impl Client {
                 ClientError::Broken(cause)
             };
         }
+
         let Some(socket) = self.socket.clone() else {
             return ClientError::Unreachable {
                 url: self.url.to_string(),

@@ -38,6 +38,7 @@ const CONFIG_FILE: &str = "troupe.toml";
 pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError> {
     super::owner::assume(&args.dir)?;
     logging::start();
+
     let unwritable = |source| CliError::WriteFile {
         path: args.dir.join(CONFIG_FILE),
         source,
@@ -48,6 +49,7 @@ pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError>
     for notice in &config.notices {
         log::warn!("configuration: {notice}");
     }
+
     let client = Client::at_socket(config.admin_socket())?;
     let mut node = Node::prepare(&config, program).await?;
     // The folder is locked now, so this cannot overwrite the file of another node.
@@ -55,12 +57,14 @@ pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError>
         Ok(()) => provision(&config, &node).await,
         Err(source) => Err(unwritable(source)),
     };
+
     let link = console::link(&client, None).await;
     let shown = ready.and_then(|credentials| {
         let (link, _) = link?;
         node.serve();
         print(&exports(&config, &node, &credentials, &file, &link)).map_err(CliError::Output)
     });
+
     match shown {
         Ok(()) => Ok(node.run_until_signal(|| ()).await?),
         Err(error) => {
@@ -115,6 +119,7 @@ fn exports(
         );
     }
     text += &format!("# Console: {console} (works once; `troupe console` prints another)\n");
+
     let url = ConnectionUrl {
         endpoint: endpoint.clone(),
         region: config.k2v.region.clone(),

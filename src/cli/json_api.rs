@@ -30,6 +30,7 @@ pub(super) async fn run(client: &Client, args: JsonApiArgs) -> Result<Report, Cl
             name,
         });
     };
+
     let payload = match payload.as_deref() {
         Some("-") => {
             let mut text = String::new();
@@ -47,6 +48,7 @@ pub(super) async fn run(client: &Client, args: JsonApiArgs) -> Result<Report, Cl
         .transpose()
         .map_err(CliError::Payload)?
         .unwrap_or(Value::Null);
+
     let parameters: Vec<&str> = endpoint
         .parameters
         .iter()
@@ -60,6 +62,7 @@ pub(super) async fn run(client: &Client, args: JsonApiArgs) -> Result<Report, Cl
             given: body.to_string(),
         });
     }
+
     let query: Vec<(&str, &str)> = query
         .iter()
         .map(|(name, value)| (&**name, &**value))
@@ -85,6 +88,7 @@ fn split(parameters: &[&str], given: Value) -> (Vec<(String, String)>, Value) {
     let Value::Object(mut members) = given else {
         return (Vec::new(), given);
     };
+
     let mut query = Vec::new();
     for name in parameters {
         match members.remove(*name) {
@@ -93,6 +97,7 @@ fn split(parameters: &[&str], given: Value) -> (Vec<(String, String)>, Value) {
             Some(value) => query.push(((*name).to_owned(), value.to_string())),
         }
     }
+
     let body = if members.len() == 1 {
         members.remove("body")
     } else {

@@ -1,26 +1,22 @@
-use super::bucket::{Bound, bound, or_none, permission_text};
+use super::bucket::{or_none, permission_text};
 use super::client::Client;
+use super::delegation::{DelegateArgs, ScopeArgs, delegate, revoke};
 use super::dev::quoted;
 use super::error::CliError;
-use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text, time_from_now};
+use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text};
+use super::limit_args::LimitArgs;
 use super::report::{Report, confirm, fields, table};
-use super::search::{find_bucket, find_key};
+use super::search::find_key;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
-use jiff::Timestamp;
 use k2v_client::ConnectionUrl;
 use serde_json::{Value, json};
 use std::io;
-use std::num::NonZeroU64;
 use troupe_admin::model::{
-    ApiKeyLimitChanges, GetKeyInfoResponse, ImportKeyRequest, KeyInfoBucketResponse, KeyPerm,
-    ListKeysResponseItem, LocalGetNodeInfoResponse, MultiResponse, RevokeCredentialsRequest,
-    UpdateKeyRequestBody,
+    GetKeyInfoResponse, ImportKeyRequest, KeyPerm, ListKeysResponseItem, LocalGetNodeInfoResponse,
+    MultiResponse, UpdateKeyRequestBody,
 };
-use troupe_base::clock::wall_now;
 use troupe_config::{Bytes, Config, ListenAddr, cleaned};
-use troupe_gateway::http::delegation::Policy;
-use troupe_gateway::http::sigv4::session_secret;
 use troupe_node::reachable;
 
 #[derive(Debug, Subcommand)]
@@ -152,12 +148,10 @@ pub(super) async fn run(
             key,
             secret_key: true,
             ..
-        } => Ok(bare(
-            &with_secret(client, &key)
-                .await?
-                .secret_access_key
-                .unwrap_or_default(),
-        )),
+        } => {
+            let key = with_secret(client, &key).await?;
+            Ok(bare(&key.secret_access_key.unwrap_or_default()))
+        }
         KeyCommand::Info {
             key,
             show_secret: true,
@@ -176,15 +170,11 @@ pub(super) async fn run(
             Ok(show(&key).followed_by(&export_url(&key, config)))
         }
         KeyCommand::Rename { key, new_name } => {
-            update(
-                client,
-                &key,
-                UpdateKeyRequestBody {
-                    name: Some(new_name),
-                    ..Default::default()
-                },
-            )
-            .await
+            let change = UpdateKeyRequestBody {
+                name: Some(new_name),
+                ..Default::default()
+            };
+            update(client, &key, change).await
         }
         KeyCommand::Set(args) => {
             let (expiration, never_expires) = args.expiration.change();
@@ -201,29 +191,21 @@ pub(super) async fn run(
             let allow = Some(KeyPerm {
                 create_bucket: args.create_bucket,
             });
-            update(
-                client,
-                &args.key,
-                UpdateKeyRequestBody {
-                    allow,
-                    ..Default::default()
-                },
-            )
-            .await
+            let change = UpdateKeyRequestBody {
+                allow,
+                ..Default::default()
+            };
+            update(client, &args.key, change).await
         }
         KeyCommand::Deny(args) => {
             let deny = Some(KeyPerm {
                 create_bucket: args.create_bucket,
             });
-            update(
-                client,
-                &args.key,
-                UpdateKeyRequestBody {
-                    deny,
-                    ..Default::default()
-                },
-            )
-            .await
+            let change = UpdateKeyRequestBody {
+                deny,
+                ..Default::default()
+            };
+            update(client, &args.key, change).await
         }
         KeyCommand::Delegate(args) => delegate(client, args).await,
         KeyCommand::Revoke(args) => revoke(client, args).await,
@@ -253,7 +235,10 @@ async fn list(client: &Client) -> Result<Report, CliError> {
     ))
 }
 
-async fn with_secret(client: &Client, search: &str) -> Result<GetKeyInfoResponse, CliError> {
+pub(super) async fn with_secret(
+    client: &Client,
+    search: &str,
+) -> Result<GetKeyInfoResponse, CliError> {
     Ok(client
         .get(
             "GetKeyInfo",
@@ -275,6 +260,7 @@ async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
         .values()
         .next()
         .map(|node| &node.connection_parameters);
+
     if node.is_none_or(|node| node.k2v_endpoint.is_none()) {
         eprintln!("note: the node has no `k2v_api.public_endpoint`, so set K2V_ENDPOINT yourself");
     }
@@ -284,6 +270,7 @@ async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
             key.access_key_id
         );
     }
+
     let variables = [
         ("AWS_ACCESS_KEY_ID", Some(&key.access_key_id)),
         ("AWS_SECRET_ACCESS_KEY", key.secret_access_key.as_ref()),
@@ -300,6 +287,7 @@ async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
         // Clients would prefer the URL of another key, if the shell has one.
         ("K2V_URL", Some(&String::new())),
     ];
+
     let set = || {
         variables
             .iter()
@@ -329,6 +317,7 @@ fn show(key: &GetKeyInfoResponse) -> Report {
         key.outcome_bytes
             .map(|bytes| format!(", and {} of outcomes", Bytes(bytes))),
     );
+
     let head = fields(&[
         ("Key ID", key.access_key_id.clone()),
         ("Key name", key.name.clone()),
@@ -352,6 +341,7 @@ fn show(key: &GetKeyInfoResponse) -> Report {
     ]);
     let mut text =
         format!("==== ACCESS KEY INFORMATION ====\n{head}\n\n==== BUCKETS FOR THIS KEY ====\n");
+
     let rows = key.buckets.iter().map(|bucket| {
         let global = bucket.global_aliases.join(",");
         let local = bucket.local_aliases.join(",");
@@ -374,6 +364,7 @@ fn show(key: &GetKeyInfoResponse) -> Report {
     if let Some(date) = &key.all_revoked_up_to {
         text += &format!("\n\nTemporary credentials that were issued up to {date} are revoked.");
     }
+
     let short = match &key.secret_access_key {
         Some(secret) => format!("{}:{secret}", key.access_key_id),
         None => key.access_key_id.clone(),
@@ -396,6 +387,7 @@ fn export_url(key: &GetKeyInfoResponse, config: Option<&Config>) -> String {
         "http"
     };
     let public = config.and_then(|config| config.public.k2v_endpoint.clone());
+
     let url = ConnectionUrl {
         endpoint: public.unwrap_or_else(|| format!("{scheme}://{host}")),
         region: k2v.map_or("garage", |k2v| &k2v.region).to_owned(),
@@ -467,213 +459,4 @@ async fn import(client: &Client, args: ImportArgs) -> Result<Report, CliError> {
         name: Some(args.name),
     };
     Ok(show(&client.post("ImportKey", &[], &request).await?))
-}
-
-// `troupe key delegate` derives temporary credentials from a key's secret, and `troupe key revoke`
-// ends them.
-
-#[derive(Debug, Args)]
-#[command(group = ArgGroup::new("scope").required(true))]
-pub(super) struct ScopeArgs {
-    /// The parent key: an id, a name, or the beginning of an id
-    key: String,
-    /// The bucket; not needed if the key has permissions on only one
-    #[arg(long)]
-    bucket: Option<String>,
-    /// The prefix of the partition keys to which the credentials are restricted
-    #[arg(long, value_parser = NonEmptyStringValueParser::new(), group = "scope")]
-    prefix: Option<String>,
-    /// Instead of --prefix: only credentials without a prefix, which reach all partitions that the
-    /// key may use
-    #[arg(long, group = "scope")]
-    all_partitions: bool,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct DelegateArgs {
-    #[command(flatten)]
-    scope: ScopeArgs,
-    /// The time until the credentials expire, such as 1h or 15m
-    #[arg(long, value_name = "TIME", value_parser = time_from_now)]
-    expires_in: Timestamp,
-    /// Allow reading. This is the default, unless --write is given
-    #[arg(long)]
-    read: bool,
-    /// Allow writing; add --read to allow both
-    #[arg(long)]
-    write: bool,
-    #[command(flatten)]
-    limits: LimitArgs,
-}
-
-/// The text form sets the variables that clients read. The short form is `id:secret:token`.
-async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliError> {
-    let key = with_secret(client, &args.scope.key).await?;
-    let id = &key.access_key_id;
-    let cannot = |reason| CliError::CannotDelegate {
-        key: id.clone(),
-        reason,
-    };
-    let usable: Vec<_> = key
-        .buckets
-        .iter()
-        .filter(|bucket| bucket.permissions.read || bucket.permissions.write)
-        .collect();
-    let bucket = match (&args.scope.bucket, usable.as_slice()) {
-        (Some(name), _) => {
-            let id = find_bucket(client, name).await?.id;
-            usable
-                .iter()
-                .find(|bucket| bucket.id == id)
-                .ok_or_else(|| cannot("it may not use this bucket"))?
-        }
-        (None, []) => return Err(cannot("it may use no bucket")),
-        (None, [only]) => only,
-        (None, all) => {
-            return Err(CliError::WhichBucket {
-                key: id.clone(),
-                count: all.len(),
-            });
-        }
-    };
-    if key.expired {
-        return Err(cannot("it has expired"));
-    }
-    let policy = policy(&args, bucket).map_err(cannot)?;
-    let token = policy.session_token();
-    Policy::parse(&token).map_err(|_| cannot("the prefix is too long"))?;
-    let parent_secret = key
-        .secret_access_key
-        .as_deref()
-        .ok_or_else(|| cannot("the node did not show its secret"))?;
-    let secret = session_secret(parent_secret, &token);
-    let expiration = format!("{:.0}", args.expires_in);
-    let text = format!(
-        "# Valid until {expiration}\nunset K2V_URL\nexport AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}\n\
-         export AWS_SESSION_TOKEN={token}"
-    );
-    let answer = json!({
-        "accessKeyId": id, "secretAccessKey": secret, "sessionToken": token, "expiration": expiration, "policy": policy,
-    });
-    Ok(Report::new(&answer, text).short(format!("{id}:{secret}:{token}")))
-}
-
-async fn revoke(client: &Client, args: ScopeArgs) -> Result<Report, CliError> {
-    let ScopeArgs {
-        key,
-        bucket,
-        prefix,
-        all_partitions,
-    } = args;
-    let GetKeyInfoResponse {
-        access_key_id,
-        buckets,
-        ..
-    } = find_key(client, &key).await?;
-    let bucket_id = match (bucket, buckets.as_slice()) {
-        (Some(name), _) => find_bucket(client, &name).await?.id,
-        (None, [only]) => only.id.clone(),
-        (None, all) => {
-            return Err(CliError::WhichBucket {
-                key: access_key_id,
-                count: all.len(),
-            });
-        }
-    };
-    let text = revoked_text(&access_key_id, prefix.as_deref());
-    let request = RevokeCredentialsRequest {
-        access_key_id,
-        bucket_id,
-        prefix,
-        all_partitions,
-    };
-    client
-        .post::<()>("RevokeCredentials", &[], &request)
-        .await?;
-    Ok(Report::done(text))
-}
-
-/// The cluster does not know which credentials exist, so it cannot refuse a mistyped prefix.
-fn revoked_text(key: &str, prefix: Option<&str>) -> String {
-    let Some(prefix) = prefix else {
-        return format!(
-            "Only the temporary credentials without a prefix are revoked. New ones will work.\n\
-             Users with a prefix keep their access. To lock out everybody, disable the key with \
-             `troupe key set {key} --expires-in 1s`, and give the backend a new one."
-        );
-    };
-    let mut text = format!(
-        "The temporary credentials for exactly {prefix:?} are revoked. New ones will work."
-    );
-    if prefix.ends_with(char::is_alphanumeric) {
-        text += "\nThis prefix does not end with a separator. Credentials for a longer one stay valid: \
-                 `troupe top` shows the prefixes in use.";
-    }
-    text
-}
-
-/// Refuses a policy under which every request would be denied. The bucket is named by its id, which
-/// cannot come to mean another bucket.
-fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy, &'static str> {
-    let asked = args.scope.prefix.as_deref().unwrap_or_default();
-    let overlaps = |granted: Option<&str>| {
-        granted.is_none_or(|granted| granted.starts_with(asked) || asked.starts_with(granted))
-    };
-    let may_read = bucket.permissions.read && overlaps(bucket.read_prefix.as_deref());
-    let may_write = bucket.permissions.write && overlaps(bucket.write_prefix.as_deref());
-    let read = args.read || !args.write;
-    let write = args.write;
-    if (read && !may_read) || (write && !may_write) {
-        return Err("it lacks the permission for this part of the bucket");
-    }
-    let expires = u64::try_from(args.expires_in.as_second()).unwrap_or(0);
-    let prefix = args.scope.prefix.clone();
-    let all_partitions = args.scope.all_partitions;
-    let limits = args.limits.changes().unwrap_or_default();
-    Ok(Policy {
-        expires,
-        bucket: bucket.id.clone(),
-        prefix,
-        all_partitions,
-        read,
-        write,
-        issued: Some(wall_now().0),
-        requests_per_second: limits.requests_per_second.flatten(),
-        bytes_per_second: limits.bytes_per_second.flatten(),
-        stored_bytes: limits.stored_bytes.flatten(),
-    })
-}
-
-// The options that limit an access key or temporary credentials.
-
-#[derive(Debug, Args)]
-struct LimitArgs {
-    /// The limit on requests a second, at each node, or `none`
-    #[arg(long, value_name = "COUNT", value_parser = bound::<NonZeroU64>)]
-    requests_per_second: Option<Bound<NonZeroU64>>,
-    /// The limit on bytes a second in requests and answers, at each node, such as 1MiB, or `none`
-    #[arg(long, value_name = "SIZE", value_parser = size)]
-    bytes_per_second: Option<Bound<NonZeroU64>>,
-    /// The limit on bytes that are stored where it may write, such as 10GiB, or `none`
-    #[arg(long, value_name = "SIZE", value_parser = size)]
-    stored_bytes: Option<Bound<NonZeroU64>>,
-}
-
-impl LimitArgs {
-    /// `None` if no option is given.
-    fn changes(&self) -> Option<ApiKeyLimitChanges> {
-        let changes = ApiKeyLimitChanges {
-            requests_per_second: self.requests_per_second.map(|max| max.0),
-            bytes_per_second: self.bytes_per_second.map(|max| max.0),
-            stored_bytes: self.stored_bytes.map(|max| max.0),
-        };
-        (changes != ApiKeyLimitChanges::default()).then_some(changes)
-    }
-}
-
-fn size(text: &str) -> Result<Bound<NonZeroU64>, String> {
-    let Bound(size) = bound::<Bytes>(text).map_err(|error| error.to_string())?;
-    let positive =
-        |Bytes(bytes)| NonZeroU64::new(bytes).ok_or("a limit is above 0: `none` removes it");
-    Ok(Bound(size.map(positive).transpose()?))
 }

@@ -1,23 +1,20 @@
 use super::client::{Client, ClientError};
 use super::each_node::short;
 use super::error::CliError;
+use super::layout_config::{ConfigArgs, config, described};
 use super::layout_nodes::{describe_down_nodes, known_nodes, pick_node};
 use super::replace::{self, ReplaceArgs};
 use super::report::{Report, confirm, or_dash, table};
 use super::status::capacity;
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{Args, Subcommand};
 use serde_json::json;
-use std::collections::BTreeSet;
 use troupe_admin::model::{
-    ApiLayoutParameters, ApiZoneRedundancy, ApplyClusterLayoutRequest, ApplyClusterLayoutResponse,
-    ClusterLayoutSkipDeadNodesRequest, ClusterLayoutSkipDeadNodesResponse, ConsistencyMode,
-    GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, GetClusterStatusResponse,
-    LayoutParameterChanges, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
+    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
+    ClusterLayoutSkipDeadNodesResponse, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
+    GetClusterStatusResponse, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
     PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
-    are_weaker, in_words, leaders_in_words,
 };
 use troupe_config::{Bytes, duration};
-use troupe_control::layout::LayoutParameters;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LayoutCommand {
@@ -161,6 +158,7 @@ async fn assign(client: &Client, args: AssignArgs) -> Result<Report, CliError> {
     for node in &args.replace {
         roles.push(removal(client, node).await?);
     }
+
     stage(
         client,
         UpdateClusterLayoutRequest {
@@ -219,6 +217,7 @@ async fn stage(client: &Client, changes: UpdateClusterLayoutRequest) -> Result<R
 async fn show(client: &Client) -> Result<Report, CliError> {
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
+
     let head = ["ID", "Tags", "Zone", "Capacity", "Shards", "State"];
     let rows = layout.roles.iter().map(|role| {
         let shards = or_dash(role.stored_partitions);
@@ -241,6 +240,7 @@ async fn show(client: &Client) -> Result<Report, CliError> {
     if !layout.has_staged() {
         return Ok(Report::new(&layout, text));
     }
+
     let next = layout.version.saturating_add(1);
     text += "\n==== STAGED CHANGES ====\n";
     let rows = layout
@@ -342,6 +342,7 @@ async fn apply(client: &Client, version: u64, allow_down_nodes: bool) -> Result<
             });
         }
     }
+
     let request = ApplyClusterLayoutRequest { version };
     let applied: ApplyClusterLayoutResponse =
         client.post("ApplyClusterLayout", &[], &request).await?;
@@ -382,6 +383,7 @@ async fn history(client: &Client) -> Result<Report, CliError> {
         &["Version", "Status", "Storage nodes", "Gateway nodes"],
         rows,
     );
+
     if let Some(trackers) = &history.update_trackers {
         let rows = trackers.iter().map(|(node, tracker)| {
             let numbers = [tracker.ack, tracker.sync, tracker.sync_ack];
@@ -409,6 +411,7 @@ async fn skip_dead_nodes(
             "No node with a role is down: none is skipped.",
         ));
     }
+
     let mut text = format!("Version {version} no longer waits for writes and reads of:\n");
     skipped
         .ack_updated
@@ -431,114 +434,4 @@ async fn find_node(client: &Client, prefix: &str) -> Result<String, CliError> {
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
     pick_node(known_nodes(&status, &layout), prefix)
-}
-
-// `troupe layout config`: the parameters of the next version.
-
-#[derive(Debug, Args)]
-#[command(group = ArgGroup::new("changes").required(true).multiple(true))]
-pub(super) struct ConfigArgs {
-    /// The number of zones over which the copies of a shard are spread, or `max`
-    #[arg(short, long, group = "changes")]
-    redundancy: Option<String>,
-    /// The number of nodes that store each item
-    #[arg(long, value_name = "COPIES", group = "changes")]
-    replication_factor: Option<u8>,
-    /// How many copies reads and writes need
-    #[arg(long, value_name = "MODE", group = "changes")]
-    consistency_mode: Option<ConsistencyMode>,
-    /// The zones that lead transactions while they can be reached, such as `north,east`, or `all`
-    #[arg(long, value_name = "ZONES", value_delimiter = ',', group = "changes")]
-    leader_zones: Option<Vec<String>>,
-    /// Do not ask for confirmation before staging fewer copies or a weaker mode
-    #[arg(long)]
-    yes: bool,
-}
-
-async fn config(client: &Client, args: ConfigArgs) -> Result<Report, CliError> {
-    let changes = LayoutParameterChanges {
-        zone_redundancy: args
-            .redundancy
-            .as_deref()
-            .map(read_redundancy)
-            .transpose()?,
-        replication_factor: args.replication_factor,
-        consistency_mode: args.consistency_mode,
-        leader_zones: args.leader_zones.map(|zones| {
-            if zones == ["all"] {
-                BTreeSet::new()
-            } else {
-                zones.into_iter().collect()
-            }
-        }),
-    };
-    let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
-    if let Some(zone) = changes
-        .leader_zones
-        .iter()
-        .flatten()
-        .find(|zone| !has_zone(&layout, zone))
-    {
-        return Err(CliError::NoSuchZone(zone.clone()));
-    }
-    let before = LayoutParameters::from(layout.parameters);
-    let after = layout
-        .staged_parameters
-        .map_or(before.clone(), Into::into)
-        .changed(changes.clone().into());
-    // Before the first version there is nothing to lose.
-    if layout.version > 0 && are_weaker(&before, &after) {
-        let question = format!(
-            "This protects the data less.\n    Now:   {}.\n    After: {}.\nStage it?",
-            in_words(&before),
-            in_words(&after)
-        );
-        confirm(args.yes, &question)?;
-    }
-    let request = UpdateClusterLayoutRequest {
-        roles: Vec::new(),
-        parameters: Some(changes),
-    };
-    let layout: GetClusterLayoutResponse =
-        client.post("UpdateClusterLayout", &[], &request).await?;
-    let now = &layout.parameters;
-    let next = layout.staged_parameters.as_ref().unwrap_or(now);
-    let text = format!(
-        "Now:\n    {}\nWith the next layout version:\n    {}\n\nReview all changes with `troupe layout show`, then \
-         apply them with\n\n    troupe layout apply --version {}",
-        described(now),
-        described(next),
-        layout.version.saturating_add(1)
-    );
-    Ok(Report::new(&layout, text))
-}
-
-/// Whether a current or a staged role is in `zone`.
-fn has_zone(layout: &GetClusterLayoutResponse, zone: &str) -> bool {
-    let is_staged = |change: &NodeRoleChange| matches!(&change.action, NodeRoleAction::Assign(role) if role.zone == zone);
-    layout.roles.iter().any(|role| role.zone == zone)
-        || layout.staged_role_changes.iter().any(is_staged)
-}
-
-/// The parameters in one line.
-fn described(parameters: &ApiLayoutParameters) -> String {
-    let zones = match parameters.zone_redundancy {
-        ApiZoneRedundancy::Maximum => "as many zones as there are".to_owned(),
-        ApiZoneRedundancy::AtLeast(zones) => format!("at least {zones} zone(s)"),
-    };
-    let leaders = leaders_in_words(&parameters.leader_zones);
-    format!(
-        "{}. They lie in {zones}. {leaders}",
-        in_words(&parameters.clone().into())
-    )
-}
-
-fn read_redundancy(text: &str) -> Result<ApiZoneRedundancy, CliError> {
-    match text {
-        "max" | "maximum" => Ok(ApiZoneRedundancy::Maximum),
-        zones => zones
-            .parse()
-            .map(ApiZoneRedundancy::AtLeast)
-            .map_err(|_| CliError::Redundancy(text.to_owned())),
-    }
 }

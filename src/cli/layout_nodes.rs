@@ -67,6 +67,7 @@ pub(super) fn describe_down_nodes(
             node.id, node.stored_partitions
         );
     }
+
     text += "Until they are back, these shards have fewer copies than the layout says";
     if unserved_shards > 0 {
         text += &format!(", {unserved_shards} shards take no writes");

@@ -4,22 +4,30 @@
 //! that the configuration file leads to or through `--endpoint`. Each returns a `report`, which is
 //! printed as text, as JSON or in a short form for scripts.
 
+mod activity;
 mod admin_token;
+mod alarms;
 mod backup;
+mod bootstrap;
 mod bucket;
 mod client;
 mod console;
+mod delegation;
 mod dev;
 mod each_node;
 mod error;
 mod expiration;
 mod garage;
+mod health;
 mod json_api;
 mod key;
 mod layout;
+mod layout_config;
 mod layout_nodes;
+mod limit_args;
 mod limits;
 mod logging;
+mod manual;
 mod meta;
 mod node;
 mod owner;
@@ -40,7 +48,7 @@ use clap_complete::Shell;
 use client::Client;
 use error::CliError;
 use remote::{RemoteArgs, RemoteError};
-use report::{Format, Report};
+use report::Format;
 use rustix::fs::Mode;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -101,7 +109,7 @@ enum Command {
     /// unavailable
     Health,
     /// Succeed if the node runs and its cluster serves requests; for container engines
-    Healthcheck(node::HealthcheckArgs),
+    Healthcheck(health::HealthcheckArgs),
     /// Show this node's id, or connect it to other nodes
     #[command(subcommand)]
     Node(node::NodeCommand),
@@ -186,34 +194,42 @@ impl Cli {
     }
 }
 
-/// Runs the command that the arguments of this process name.
-pub fn main(program: Program) -> ExitCode {
-    // Any error about such an argument or path would repeat it.
+/// The secret that an argument or a configured path holds by mistake, and where it belongs.
+fn misplaced_secret() -> Option<&'static str> {
     let paths = [
         "TROUPE_CONFIG_FILE",
         "GARAGE_CONFIG_FILE",
         "TROUPE_METADATA_DIR",
     ]
     .map(std::env::var_os);
-    for argument in std::env::args_os().chain(paths.into_iter().flatten()) {
-        let secret = match &*argument.to_string_lossy() {
-            text if backup::holds_private_key(text) => {
-                "a private key of age: name its file with --identity instead"
-            }
-            text if k2v_client::ConnectionUrl::is_secret_in(text) => {
-                "a URL with a secret: leave that out, and give it in the variable or file that --help names"
-            }
-            _ => continue,
-        };
+    let mut arguments = std::env::args_os().chain(paths.into_iter().flatten());
+    arguments.find_map(|argument| match &*argument.to_string_lossy() {
+        text if backup::holds_private_key(text) => {
+            Some("a private key of age: name its file with --identity instead")
+        }
+        text if k2v_client::ConnectionUrl::is_secret_in(text) => Some(
+            "a URL with a secret: leave that out, and give it in the variable or \
+             file that --help names",
+        ),
+        _ => None,
+    })
+}
+
+/// Runs the command that the arguments of this process name.
+pub fn main(program: Program) -> ExitCode {
+    // Any later error about such an argument or path would repeat it.
+    if let Some(secret) = misplaced_secret() {
         eprintln!("error: an argument or a path holds {secret}");
         return ExitCode::from(2);
     }
+
     let command = definitions().version(&*program.version().leak());
     let cli = Cli::read(&command.get_matches()).unwrap_or_else(|error| error.exit());
     let is_node = matches!(
         cli.command,
         Command::Dev(_) | Command::Server(_) | Command::Meta(meta::MetaCommand::NewCluster { .. })
     );
+
     // Files and sockets that this process creates are private to its user.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     if is_node {
@@ -225,6 +241,7 @@ pub fn main(program: Program) -> ExitCode {
     } else {
         Ok(())
     };
+
     let result = match ready {
         Ok(()) => actix_web::rt::System::new().block_on(run(cli, program)),
         Err(error) => Err(error.into()),
@@ -250,7 +267,9 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         .or_else(from_garage)
         .map(clean)
         .filter(|file| !file.as_os_str().is_empty());
+
     let remote = cli.remote.resolve()?;
+    // These are closures, because some commands need neither a configuration nor a node.
     let load = || match remote {
         None => Ok(Config::load(file.as_deref())?),
         Some(_) => Err(CliError::from(RemoteError::LocalCommand)),
@@ -261,6 +280,7 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         None => Ok::<_, CliError>(Client::at_socket(load()?.admin_socket())?),
         Some(remote) => Ok(remote.clone()),
     };
+
     let report = match cli.command {
         Command::Dev(_) if remote.is_some() => Err(RemoteError::LocalCommand.into()),
         Command::Dev(args) => return dev::run(args, program).await,
@@ -273,13 +293,13 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
             })
         }
         Command::Node(command) => node::run(&client()?, &command).await,
-        Command::Alarms => status::run(&client()?).await,
+        Command::Alarms => alarms::run(&client()?).await,
         Command::Console(args) => console::run(&client()?, args).await,
-        Command::Activity => top::activity(&client()?).await,
+        Command::Activity => activity::run(&client()?).await,
         Command::Top(args) => top::run(&client()?, &args).await,
         Command::Status => status::status(&client()?).await,
-        Command::Health => node::show(&client()?).await,
-        Command::Healthcheck(args) => node::healthcheck(&client()?, &args).await,
+        Command::Health => health::show(&client()?).await,
+        Command::Healthcheck(args) => health::healthcheck(&client()?, &args).await,
         Command::Stats { all_nodes } => status::stats(&client()?, all_nodes).await,
         Command::Worker(command) => worker::run(&client()?, command).await,
         Command::Meta(meta::MetaCommand::Snapshot { all }) => meta::snapshot(&client()?, all).await,
@@ -295,31 +315,10 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         Command::Key(command) => key::run(&client()?, command, load().ok().as_ref()).await,
         Command::AdminToken(command) => admin_token::run(&client()?, command).await,
         Command::JsonApi(args) => json_api::run(&client()?, args).await,
-        Command::Completions { shell } => Ok(completions(shell)),
-        Command::Man { folder } => man(folder),
+        Command::Completions { shell } => Ok(manual::completions(shell)),
+        Command::Man { folder } => manual::man(folder),
     };
     report?.print(cli.output, cli.quiet)
-}
-
-// Shell completions and man pages, generated from the same definitions as `--help`.
-
-fn completions(shell: Shell) -> Report {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut definitions(), "troupe", &mut script);
-    Report::done(String::from_utf8_lossy(&script).into_owned())
-}
-
-/// Writes a page for each command.
-fn man(path: PathBuf) -> Result<Report, CliError> {
-    match std::fs::create_dir_all(&path)
-        .and_then(|()| clap_mangen::generate_to(definitions(), &path))
-    {
-        Ok(()) => Ok(Report::done(format!(
-            "The pages are in {}: `man troupe`.",
-            path.display()
-        ))),
-        Err(source) => Err(CliError::WriteFile { path, source }),
-    }
 }
 
 #[cfg(test)]

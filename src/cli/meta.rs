@@ -66,6 +66,7 @@ pub(super) async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<R
         shards_held,
         ..
     } = &plan.cluster;
+
     let mut question = format!(
         "This node holds {shards_held} of {SHARD_COUNT} shards of layout version {version}. The new cluster has only \
          this node's data: writes that were acknowledged while this node was away or behind may be missing"
@@ -86,11 +87,13 @@ pub(super) async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<R
         plan.cancel().await?;
         return Err(declined);
     }
+
     // The new cluster has taken one version.
     let node = plan.node.to_string();
     let next_version = version + 2;
     let answer = json!({ "node": node, "shardsHeld": shards_held, "oldLayoutVersion": version });
     plan.make().await?;
+
     let text = format!(
         "{question}\n\nThis node is a cluster by itself now, with the id {node}. Remove the old nodes from `bootstrap_peers`, give `[backup]` a new repository if it has one, and start it. \
          It keeps one copy of each item.\n\nFor three copies, start two nodes with an empty `metadata_dir`, set \

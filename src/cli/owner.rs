@@ -28,6 +28,7 @@ pub(super) fn assume(dir: &Path) -> Result<(), CliError> {
     if user.as_raw() == owner {
         return Ok(());
     }
+
     let source = if user.is_root() {
         eprintln!(
             "{} belongs to the user {owner}: continuing as that user",
@@ -40,6 +41,7 @@ pub(super) fn assume(dir: &Path) -> Result<(), CliError> {
                 .gid(folder.gid())
                 .exec()
         };
+        // `exec` returns only if it fails.
         std::env::current_exe().map_or_else(|error| error, again)
     } else if access(dir, Access::WRITE_OK | Access::EXEC_OK) == Err(Errno::ACCESS) {
         Errno::ACCESS.into()

@@ -92,11 +92,13 @@ pub(crate) async fn single_node_layout(
             Err(ProvisionError::OtherNodes)
         };
     }
-    // If an existing layout differs from the configuration, that is only a warning: see
-    // `src/node/admin.rs`.
+
+    // Only a new layout is checked. If an existing one differs from the configuration, that is a
+    // warning: see `src/admin/health.rs`.
     if replication_factor != 1 {
         return Err(ProvisionError::ReplicationFactor);
     }
+
     let roles = vec![(
         node,
         role_of_disk(metadata_dir, &BootstrapConfig::default()),
@@ -107,6 +109,7 @@ pub(crate) async fn single_node_layout(
             parameters: None,
         })
         .await?;
+
     // A node that is its own bootstrap peer finds that out by connecting.
     let apply = || {
         control.change(Command::ApplyLayout {
@@ -123,6 +126,7 @@ pub(crate) async fn single_node_layout(
             outcome => break outcome?,
         }
     }
+
     audit(
         "ApplyClusterLayout",
         json!({ "version": current.number + 1, "nodes": 1 }),
@@ -192,6 +196,7 @@ fn warn_of_changes(control: &Control, defaults: &Defaults) {
             "the default bucket {name} was deleted and is not made again: `troupe bucket create {name}`"
         );
     }
+
     let Some(id) = defaults.key.as_ref().map(|key| key.id) else {
         return;
     };
@@ -205,6 +210,7 @@ fn warn_of_changes(control: &Control, defaults: &Defaults) {
             earlier.id
         );
     }
+
     match snapshot.key_by_id(id) {
         None => {
             log::warn!("the default key {id} was deleted and is not made again: give another id");
@@ -238,11 +244,13 @@ pub(crate) async fn development(
         id: known.id,
         secret: known.secret.clone(),
     });
+
     let is_new = known.is_none() || snapshot.resolve_global(bucket.as_str()).is_none();
     let credentials = match known {
         Some(known) => known,
         None => create_key(control, key).await?,
     };
+
     if is_new {
         let id = bucket_called(control, bucket).await?;
         control

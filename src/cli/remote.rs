@@ -64,6 +64,7 @@ impl RemoteArgs {
                 Err(RemoteError::NoEndpoint)
             };
         };
+
         let is_plain = |url: &Url| {
             url.username().is_empty() && url.password().is_none() && url.query().is_none()
         };
@@ -78,6 +79,7 @@ impl RemoteArgs {
             ("http", Some(_)) => return Err(RemoteError::NoTls),
             _ => return Err(RemoteError::Url),
         };
+
         let token = self
             .admin_token
             .or_else(|| std::env::var(TOKEN_VARIABLE).ok());
@@ -89,6 +91,7 @@ impl RemoteArgs {
             .map_err(|_| RemoteError::Token)?;
         let builder =
             builder.default_headers(HeaderMap::from_iter([(AUTHORIZATION, authorization)]));
+
         // Only the authorities can be wrong by now.
         Client::at_port(url, builder)
             .map(Some)

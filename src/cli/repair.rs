@@ -95,11 +95,13 @@ pub(super) async fn run(client: &Client, args: &RepairArgs) -> Result<Report, Cl
             return Ok(Report::new(&accepted, text));
         }
     };
+
     let takes_time = !matches!(repair_type, RepairType::TrustClock);
     let body = LocalLaunchRepairOperationRequest { repair_type };
     let answers: MultiResponse<()> = client
         .post("LaunchRepairOperation", &[nodes(args.all_nodes)], &body)
         .await?;
+
     let done = answers
         .success
         .keys()

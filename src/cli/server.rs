@@ -1,20 +1,13 @@
+use super::bootstrap::bootstrap;
 use super::error::CliError;
-use super::provision::{
-    Credentials, Defaults, ProvisionError, audit, provision_defaults, role_of_disk,
-    single_node_layout,
-};
+use super::provision::{Credentials, Defaults, provision_defaults, single_node_layout};
 use crate::logging;
 use clap::Args;
-use serde_json::json;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use troupe_admin::Program;
-use troupe_base::clock::monotonic_now;
-use troupe_base::ids::NodeId;
 use troupe_config::{Config, Secret, cleaned, variable};
-use troupe_control::layout::StagedRole;
-use troupe_control::{Alias, Command, Control};
+use troupe_control::Alias;
 use troupe_gateway::watchdog;
 use troupe_node::{Node, NodeError, await_bind_addrs};
 
@@ -69,6 +62,7 @@ pub(super) async fn run(
     for notice in &config.notices {
         log::warn!("configuration: {notice}");
     }
+
     // Validate all arguments before the node starts.
     let bucket = default_bucket(args.default_bucket)?;
     let may_be_open = config.allow_world_readable_secrets;
@@ -76,6 +70,7 @@ pub(super) async fn run(
     if args.default_access_key && key.is_none() {
         return Err(CliError::DefaultKeyMissing { prefix: "GARAGE" });
     }
+
     if !await_bind_addrs(&config).await? {
         return Ok(());
     }
@@ -89,6 +84,7 @@ pub(super) async fn run(
             return Err(error);
         }
     };
+
     node.serve();
     let bootstrap = (!is_ready).then(|| {
         let config = config.clone();
@@ -98,6 +94,7 @@ pub(super) async fn run(
     });
     actix_web::rt::spawn(node.certificates().follow(hangup));
     actix_web::rt::spawn(watchdog::run(node.beats()));
+
     let ended = node.run_until_signal(watchdog::stopping).await;
     if let Some(task) = bootstrap {
         task.abort();
@@ -155,6 +152,7 @@ fn default_key(
     if let Some(KeyPair(credentials)) = pair.transpose()? {
         return credentials.map(Some).ok_or(CliError::KeyPair);
     }
+
     for prefix in ["TROUPE", "GARAGE"] {
         let id = format!("{prefix}_DEFAULT_ACCESS_KEY");
         let secret = format!("{prefix}_DEFAULT_SECRET_KEY");
@@ -195,100 +193,4 @@ async fn prepare(
         provision_defaults(&node.control, defaults).await?;
     }
     Ok(decides_alone)
-}
-
-// Sets up a cluster without an operator: the first layout, if the configuration gives the number of
-// nodes to expect, and then the default bucket and key.
-//
-// Every node stages its own role, and staged roles spread to the other nodes. When the expected
-// number of roles is known, a node that is linked with all of them applies them as the first
-// layout, because each has to accept it. The nodes take turns by their ids. Only one version can
-// become the first. A node that joins later, or with an empty disk, receives the layout from the
-// others, which discards its staged role.
-
-/// The interval between checks of the staged roles, and the delay before a failed step is retried.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// How much later each node tries the first layout than the one before it, and how long a link may
-/// be missing before the log names it. Nodes that try at once only delay each other, so the time
-/// need not suit the network.
-const TURN: Duration = Duration::from_secs(2);
-
-/// Returns once the cluster has a layout and its default bucket and key.
-async fn bootstrap(config: &Config, control: Control, node: NodeId, defaults: Defaults) {
-    let role = role_of_disk(&config.metadata_dir, &config.bootstrap);
-    let expect = config.bootstrap.expect.map(std::num::NonZero::get);
-    let mut last_error = String::new();
-    let mut complete_since = None;
-    loop {
-        let done = match (control.snapshot().layout.is_assigned(), expect) {
-            (true, _) => provision_defaults(&control, &defaults).await.map(|()| true),
-            (false, Some(expect)) => {
-                offer_role_or_apply_layout(&control, node, expect, &role, &mut complete_since)
-                    .await
-                    .map(|()| false)
-            }
-            // The operator creates the layout.
-            (false, None) => Ok(false),
-        };
-        match done {
-            Ok(true) => return,
-            Ok(false) => {}
-            Err(error) => {
-                let error = error.to_string();
-                if last_error != error {
-                    log::warn!(
-                        "the cluster bootstrap is not finished and will be retried: {error}"
-                    );
-                    last_error = error;
-                }
-            }
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
-}
-
-/// One step towards the first layout. `complete_since` is when all offers had arrived.
-async fn offer_role_or_apply_layout(
-    control: &Control,
-    node: NodeId,
-    expect: usize,
-    role: &StagedRole,
-    complete_since: &mut Option<Instant>,
-) -> Result<(), ProvisionError> {
-    let snapshot = control.snapshot();
-    let offered: Vec<NodeId> = snapshot.staged_roles.keys().copied().collect();
-    let Some(rank) = offered.iter().position(|other| *other == node) else {
-        let roles = vec![(node, role.clone())];
-        control
-            .change(Command::StageLayout {
-                roles,
-                parameters: None,
-            })
-            .await?;
-        audit(
-            "UpdateClusterLayout",
-            json!({ "node": node.to_string(), "expectedNodes": expect }),
-        );
-        return Ok(());
-    };
-    if offered.len() < expect {
-        return Ok(());
-    }
-    let waited = complete_since.get_or_insert_with(monotonic_now).elapsed();
-    let unlinked = offered
-        .iter()
-        .filter(|other| **other != node && !control.is_linked(**other));
-    let unlinked: Vec<String> = unlinked.map(|other| format!("node {other}")).collect();
-    if !unlinked.is_empty() && waited >= TURN {
-        return Err(ProvisionError::Unlinked(unlinked.join(", ")));
-    }
-    if unlinked.is_empty() && waited >= TURN * rank as u32 {
-        control.change(Command::ApplyLayout { version: 1 }).await?;
-        audit(
-            "ApplyClusterLayout",
-            json!({ "version": 1, "nodes": offered.len() }),
-        );
-    }
-    Ok(())
 }

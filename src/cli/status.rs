@@ -43,6 +43,7 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
                 .and_then(|role| role.stored_partitions),
         )
     };
+
     let mut text = String::new();
     for (title, is_up) in [("HEALTHY NODES", true), ("FAILED NODES", false)] {
         let nodes = status.nodes.iter().filter(|node| node.is_up == is_up);
@@ -55,6 +56,7 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
         "Cluster: {} (layout version {}, {} of {} shards served)\n",
         health.status, status.layout_version, health.partitions_quorum, health.partitions
     );
+
     let wanted = LocalListWorkersRequest {
         busy_only: true,
         error_only: false,
@@ -63,6 +65,7 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
         .post("ListWorkers", &[("node", "*")], &wanted)
         .await?;
     text += &syncing(&workers.success);
+
     for FindingResp {
         severity,
         text: line,
@@ -86,6 +89,7 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
             layout.parameters.replication_factor,
         ));
     }
+
     let answer = json!({ "cluster": status, "health": health, "layout": layout, "workers": workers.success });
     Ok(Report::new(&answer, text))
 }
@@ -179,6 +183,7 @@ fn row(node: &NodeResp, shards: String) -> Vec<String> {
             capacity(role.capacity),
         ),
     };
+
     vec![
         short(&node.id),
         or_dash(node.hostname.as_ref()),
@@ -227,55 +232,6 @@ fn available(space: FreeSpaceResp) -> String {
         .checked_div(space.total)
         .unwrap_or(0);
     format!("{} ({percent} %)", Bytes(space.available))
-}
-
-// `troupe alarms`: the findings of all nodes, for operators and for checks that use the exit code.
-
-pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
-    let answers: MultiResponse<Vec<FindingResp>> =
-        client.get("ListFindings", &[nodes(true)]).await?;
-    // A finding that several nodes report is listed once. Critical findings sort before warnings,
-    // and notices last.
-    let mut reporters: BTreeMap<_, Vec<String>> = BTreeMap::new();
-    for (node, findings) in &answers.success {
-        for FindingResp {
-            finding,
-            severity,
-            text,
-        } in findings
-        {
-            reporters
-                .entry((severity == "notice", severity, finding, text))
-                .or_default()
-                .push(short(node));
-        }
-    }
-    let mut text = String::new();
-    for ((_, severity, finding, sentence), nodes) in &reporters {
-        text += &format!(
-            "{severity}, {finding}, reported by {}:\n  {sentence}.\n",
-            nodes.join(", ")
-        );
-    }
-    for (node, reason) in &answers.error {
-        text += &format!(
-            "Node {} did not report its alarms: {reason}.\n",
-            short(node)
-        );
-    }
-    if text.is_empty() {
-        text += "No alarms.";
-    }
-    let alarms = reporters
-        .keys()
-        .filter(|(is_notice, ..)| !is_notice)
-        .count();
-    let failure = if alarms > 0 {
-        Some(CliError::Alarms(alarms))
-    } else {
-        failure(&answers.error)
-    };
-    Ok(Report::new(&answers, text).failing(failure))
 }
 
 #[cfg(test)]

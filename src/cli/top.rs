@@ -1,17 +1,13 @@
-//! `troupe top` and `troupe activity`: the samples and the last requests of all nodes, added up.
+//! `troupe top`: the samples of all nodes, added up.
 
 use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Report, or_dash, table};
 use clap::{Args, value_parser};
-use serde_json::json;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use troupe_admin::model::{
-    MultiResponse, RecentRequest, RecentRequestsResp, TopResp, TopRow, TopUser, TrafficMinute,
-    TrafficResp,
-};
+use troupe_admin::model::{MultiResponse, TopResp, TopRow, TopUser};
 use troupe_config::Bytes;
 use troupe_gateway::metrics::{TOP_REPORTED_MAX, TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
 
@@ -69,6 +65,7 @@ fn users(args: &TopArgs, users: &[TopUser]) -> String {
         ]
         .concat()
     });
+
     let titles = [
         "Reads/s",
         "Writes/s",
@@ -111,6 +108,7 @@ fn busiest<'r>(args: &TopArgs, id_title: &str, rows: impl Iterator<Item = &'r To
         sum.reads = sum.reads.saturating_add(row.reads);
         sum.writes = sum.writes.saturating_add(row.writes);
     }
+
     let mut rows: Vec<TopRow> = sums.into_values().collect();
     rows.sort_by_key(|row| Reverse(row.reads.saturating_add(row.writes)));
     let rate = |count| rate(args, count);
@@ -126,84 +124,5 @@ fn busiest<'r>(args: &TopArgs, id_title: &str, rows: impl Iterator<Item = &'r To
     table(
         &["Reads/s", "Writes/s", id_title, "Name"],
         rows.into_iter().take(args.rows.into()).map(cells),
-    )
-}
-
-// `troupe activity`: the traffic of the last hour, and the last refused and slow requests of all
-// nodes.
-
-pub(super) async fn activity(client: &Client) -> Result<Report, CliError> {
-    let traffic: MultiResponse<TrafficResp> = client.get("GetTraffic", &[nodes(true)]).await?;
-    let recent: MultiResponse<RecentRequestsResp> =
-        client.get("ListRecentRequests", &[nodes(true)]).await?;
-    let hour = traffic.success.iter().map(|(node, traffic)| {
-        let mut sum = TrafficMinute::default();
-        traffic.minutes.iter().for_each(|minute| sum.add(minute));
-        let latency = |fraction| {
-            let us = sum.latency_us(fraction, &traffic.latency_bounds_us);
-            or_dash(us.map(|us| format!("{:.1} ms", us / 1000.0)))
-        };
-        vec![
-            short(node),
-            sum.requests.to_string(),
-            sum.refused.to_string(),
-            latency(0.5),
-            latency(0.99),
-        ]
-    });
-    let text = format!(
-        "==== LAST HOUR ====\n{}\n\n==== REFUSED ====\n{}\n\n==== SLOW ====\n{}",
-        table(
-            &["Node", "Requests", "Refused", "Median", "99th percentile"],
-            hour
-        ),
-        requests(&recent, |of_node| &of_node.refused),
-        requests(&recent, |of_node| &of_node.slow),
-    );
-    Ok(
-        Report::new(&json!({ "traffic": traffic, "requests": recent }), text)
-            .failing(failure(&recent.error)),
-    )
-}
-
-fn requests(
-    recent: &MultiResponse<RecentRequestsResp>,
-    list: impl Fn(&RecentRequestsResp) -> &Vec<RecentRequest>,
-) -> String {
-    let of_nodes = recent
-        .success
-        .iter()
-        .flat_map(|(node, of_node)| list(of_node).iter().map(move |r| (node, r)));
-    let mut requests: Vec<_> = of_nodes.collect();
-    requests.sort_by_key(|(_, request)| request.time.parse::<jiff::Timestamp>().ok());
-    if requests.is_empty() {
-        return "None.".to_owned();
-    }
-    let row = |(node, request): (&String, &RecentRequest)| {
-        let took = request
-            .milliseconds
-            .map(|ms| format!("{ms} ms, "))
-            .unwrap_or_default();
-        // The detail may quote a client: its control characters must not reach the terminal.
-        let detail = request.detail.replace(char::is_control, " ");
-        vec![
-            request.time.clone(),
-            short(node),
-            request.count.to_string(),
-            request.status.to_string(),
-            request.call.clone(),
-            or_dash(request.bucket.as_ref()),
-            or_dash(request.access_key_id.as_ref()),
-            or_dash(request.prefix.as_ref().map(|prefix| format!("{prefix:?}"))),
-            or_dash(request.request_id.as_ref()),
-            format!("{took}{}: {detail}", request.reason),
-        ]
-    };
-    table(
-        &[
-            "Last", "Node", "Count", "Status", "Call", "Bucket", "Key", "Prefix", "Request",
-            "Reason",
-        ],
-        requests.into_iter().map(row),
     )
 }

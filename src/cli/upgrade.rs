@@ -68,6 +68,7 @@ fn show(status: &GetUpgradeStatusResponse) -> Report {
             format!("Version {target} is finalised, and waits for all nodes with a role.")
         }
     };
+
     let row = |node: &UpgradeNode| {
         let state = node.obstacle(target).unwrap_or("ready");
         vec![

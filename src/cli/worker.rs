@@ -103,6 +103,7 @@ async fn list(client: &Client, args: &ListArgs) -> Result<Report, CliError> {
     let answers: MultiResponse<Vec<WorkerInfoResp>> = client
         .post("ListWorkers", &[nodes(args.all_nodes)], &wanted)
         .await?;
+
     let mut head = vec![
         "TID", "State", "Name", "Queue", "Progress", "Errors", "Consec", "Last",
     ];
@@ -160,6 +161,7 @@ async fn info(client: &Client, id: u64) -> Result<Report, CliError> {
     let body = LocalGetWorkerInfoRequest { id };
     let answers: MultiResponse<WorkerInfoResp> =
         client.post("GetWorkerInfo", &[nodes(false)], &body).await?;
+
     let mut text = String::new();
     for worker in answers.success.values() {
         let mut rows = vec![

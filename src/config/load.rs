@@ -127,6 +127,7 @@ fn check_required(settings: &Settings) -> Result<(), ConfigError> {
             variable,
         });
     }
+
     for key in KEYS.iter().filter(|key| settings.is_set(key.path)) {
         if let Some(needed) = key
             .needed
@@ -191,6 +192,7 @@ fn note_secrets(settings: &Settings, mode: Option<u32>, config: &mut Config) {
         ..
     } = config;
     let form_of = |key| settings.form_of(key).unwrap_or(key);
+
     let is_weak =
         |secret: &Secret| !hex::decode(secret.reveal()).is_ok_and(|bytes| bytes.len() == 32);
     if rpc.secret.as_ref().is_some_and(is_weak) {
@@ -210,9 +212,11 @@ fn note_secrets(settings: &Settings, mode: Option<u32>, config: &mut Config) {
             "`bootstrap_peers` has no effect without `rpc_secret`: give all nodes the same one";
         notices.push(notice.to_owned());
     }
+
     if !config.allow_world_readable_secrets {
         notices.extend(mode.and_then(|mode| open_file_notice(settings, mode)));
     }
+
     for (key, token) in [
         ("admin.admin_token", &admin.admin_token),
         ("admin.metrics_token", &admin.metrics_token),
@@ -251,20 +255,18 @@ fn drop_idle_sections(config: &mut Config) {
     if idle_backup.is_some_and(|backup| backup != BackupConfig::default()) {
         note("this node takes no backups, because `backup.repository` is not set");
     }
-    if config
+    let lacks_secrets = config
         .backup
         .as_ref()
-        .is_some_and(|backup| backup.recipient.is_none() && !backup.has_plain_secrets)
-    {
+        .is_some_and(|backup| backup.recipient.is_none() && !backup.has_plain_secrets);
+    if lacks_secrets {
         note(
             "backups are not encrypted, and so lack the secrets of access keys: set `backup.recipient`",
         );
     }
-    if config
-        .garage
-        .take_if(|garage| garage.url.is_empty())
-        .is_some()
-    {
+
+    let idle_garage = config.garage.take_if(|garage| garage.url.is_empty());
+    if idle_garage.is_some() {
         note("this node does not follow Garage, because `garage.follow` is not set");
     }
 }

@@ -119,10 +119,12 @@ impl Settings {
             line: line_of(span.map_or(0, |span| span.start)),
             message: message.to_owned(),
         };
+
         let document = DeTable::parse(text).map_err(|e| syntax(e.message(), e.span()))?;
         // Parse the text again, into owned values.
         let values: toml::Table =
             toml::from_str(text).map_err(|e| syntax(e.message(), e.span()))?;
+
         for (name, value) in document.get_ref() {
             let origin = |name: &Spanned<_>| Origin::File {
                 path: self.file.clone(),
@@ -133,6 +135,7 @@ impl Settings {
                 self.ignored.push(format!("[{path}]"));
                 continue;
             }
+
             match (value.get_ref(), &values[path]) {
                 (DeValue::Table(section), toml::Value::Table(values)) if keys::is_section(path) => {
                     let places: Vec<_> = section
@@ -222,6 +225,7 @@ impl Settings {
             if known || keys::OTHER_VARIABLES.contains(&name.as_str()) {
                 continue;
             }
+
             let meant = KEYS
                 .iter()
                 .flat_map(ConfigKey::variables)

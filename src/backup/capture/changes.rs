@@ -45,8 +45,8 @@ pub(super) struct Follower {
     pub(super) next_hold: Instant,
     /// Since when holds have failed without counting as a setback.
     failing_since: Option<Instant>,
-    /// How often changes may have been missed. A scan counts only if it began after the last gap.
-    /// So is a start without positions.
+    /// How often changes may have been missed, which includes a start without positions. A scan
+    /// counts only if it began after the last gap.
     pub(super) gaps: u64,
     /// Gaps, and times of [`HOLD_PATIENCE`] in which all holds failed. The run resets it.
     pub(super) setbacks: u32,
@@ -88,6 +88,7 @@ impl<'a> ChangeWriter<'a> {
             return Ok(());
         }
         self.pending_bytes.set(0);
+
         // All get their numbers before the first upload, during which another flush may begin.
         let mut objects = Vec::new();
         for (bucket, records) in self.pending.take() {
@@ -99,6 +100,7 @@ impl<'a> ChangeWriter<'a> {
         self.foundation
             .borrow_mut()
             .extend(objects.iter().map(|(name, _)| *name));
+
         let uploads = objects
             .iter()
             .map(|(name, records)| self.repository.put_private(*name, records));
@@ -161,6 +163,7 @@ impl Follower {
                 return Ok(true);
             }
         }
+
         let bucket = self.bucket;
         let hold = rand::random();
         let began = Instant::now();
@@ -168,17 +171,19 @@ impl Follower {
             Ok(true) => self.follow(cluster, writer, HELD_OBJECT_BYTES).await,
             failed => failed,
         };
+        // The hold is released before any error is returned.
         let has_lasted = cluster.ask(Request::Release { bucket, hold }).await;
         self.is_settled = is_caught_up? && has_lasted?;
-        self.failing_since = self
-            .failing_since
-            .or(Some(began))
-            .filter(|_| !self.is_settled);
-        self.setbacks += u32::from(
-            self.failing_since
-                .take_if(|since| since.elapsed() > HOLD_PATIENCE)
-                .is_some(),
-        );
+
+        if self.is_settled {
+            self.failing_since = None;
+        } else {
+            let since = *self.failing_since.get_or_insert(began);
+            if since.elapsed() > HOLD_PATIENCE {
+                self.failing_since = None;
+                self.setbacks += 1;
+            }
+        }
         self.next_hold = Instant::now()
             + began
                 .elapsed()
@@ -203,7 +208,8 @@ impl Follower {
                 mut positions,
             } = cluster.ask(Request::Changes { bucket, positions }).await?;
             if !is_continuous {
-                // They would override the next scan, and what has replaced them may be in the gap.
+                // The pending changes would override the next scan, although newer writes may have
+                // replaced them during the gap.
                 writer.pending.borrow_mut().remove(&bucket);
                 self.positions = positions;
                 self.is_settled = false;
@@ -211,6 +217,7 @@ impl Follower {
                 self.setbacks += 1;
                 return Ok(false);
             }
+
             self.is_settled &= keys.is_empty();
             let mut reads = Vec::new();
             for (partition, keys) in keys {
@@ -226,6 +233,7 @@ impl Follower {
                 writer.flush_above(object_bytes).await
             };
             let unread = cluster.read(bucket, &reads, store).await?;
+
             // A log proves nothing about items that were not read at its replica. The other logs
             // must suffice.
             let has_lost_a_log = unread.iter().any(|node| self.positions.contains_key(node));

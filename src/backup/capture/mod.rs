@@ -89,9 +89,11 @@ pub fn create<'a>(
             catalog,
             ..
         } = cluster.describe(false).await?;
+        // An unknown bucket is refused before the repository is touched.
         selected(&catalog, options)?;
         history::claim(cluster, id, repository, None, options.is_repository_new).await?;
         history::check(cluster, repository).await?;
+
         let leases = Leases::new(repository);
         let run = Run {
             cluster,
@@ -141,7 +143,8 @@ struct RunState<'a> {
     /// The same for a backup that omitted no bucket; at first, the start.
     all_settled: Instant,
     started: Instant,
-    /// The first manifest after this time waits for a look for another history.
+    /// Before the first manifest after this time, the run checks the repository for backups of
+    /// another history.
     next_check: Instant,
 }
 
@@ -191,6 +194,7 @@ impl<'a> Run<'a> {
             started: Instant::now(),
             next_check: Instant::now(),
         };
+
         // A new bucket does not wait for the daily scan of a large one.
         let turns = [Semaphore::new(1), Semaphore::new(1)];
         let all_scanned = Notify::new();
@@ -198,7 +202,9 @@ impl<'a> Run<'a> {
         let newest = Cell::new(None);
         let mut audit = pin!(audit(self.leases.repository, &newest));
         let mut pause = Duration::ZERO;
+
         loop {
+            // The scans and the audit make progress while a round waits or runs.
             let backup;
             (backup, pause) = {
                 let mut round = pin!(async {
@@ -219,6 +225,7 @@ impl<'a> Run<'a> {
                     }
                 }
             };
+
             if let Some(ControlFlow::Break(backup)) = backup.map(&mut *on_backup) {
                 return Ok(backup);
             }
@@ -240,6 +247,7 @@ impl<'a> Run<'a> {
         let newest = repository.newest_shipped().await?;
         let newest =
             newest.filter(|newest| newest.contents.is_encrypted == repository.recipient.is_some());
+
         let mut buckets = BTreeMap::new();
         if let Some(newest) = newest
             && intact(repository.check_complete(newest.manifest).await)?.is_some()
@@ -290,6 +298,7 @@ impl<'a> Run<'a> {
         self.exclude_prunes().await?;
         let buckets = orders.iter().map(|order| order.bucket).collect();
         meter.begin("Reading items", cluster.ask(Request::Count(buckets)).await?);
+
         for ScanOrder {
             bucket,
             day,
@@ -311,6 +320,7 @@ impl<'a> Run<'a> {
                 scan = scanner.scan(day, first_changes) => { let _ = done.send(scan?); }
             }
         }
+
         meter.begin("Reading the last changes", 0);
         Ok(())
     }
@@ -332,11 +342,7 @@ impl RunState<'_> {
             .for_each(BucketState::receive_scan);
 
         // The first backup also follows those that other runs have made during its scans.
-        let is_scanning = self
-            .buckets
-            .values()
-            .any(|bucket| bucket.scanning.is_some());
-        if self.written.is_none() && !is_scanning {
+        if self.written.is_none() && !self.is_scanning() {
             self.predecessor = self.run.leases.repository.newest(PointInTime::END).await?;
         }
 
@@ -355,28 +361,19 @@ impl RunState<'_> {
         if !options.buckets.is_empty() {
             catalog.narrow_to(&ids);
         }
-        let mut known = std::mem::take(&mut self.buckets);
-        self.buckets = ids
-            .iter()
-            .map(|id| {
-                (
-                    *id,
-                    known.remove(id).unwrap_or_else(|| BucketState::new(*id)),
-                )
-            })
-            .collect();
-        known
-            .into_keys()
-            .for_each(|deleted| self.writer.forget(deleted));
+
+        self.track(&ids);
         self.day = BackupTime(now_ms).day();
+
         let is_ready =
             |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.follower.next_hold;
         // One bucket that cannot be followed must not cost the others their backups.
         let may_omit = !interval.is_zero() && self.all_settled.elapsed() > interval + OMIT_AFTER;
-        let is_due = self
+        let has_interval_passed = self
             .settled
-            .is_none_or(|settled| began >= settled + interval)
-            && (may_omit || self.buckets.values().all(is_ready));
+            .is_none_or(|settled| began >= settled + interval);
+        let is_due = has_interval_passed && (may_omit || self.buckets.values().all(is_ready));
+
         let rounds = self.buckets.iter_mut().map(async |(id, bucket)| {
             let (is_settled, bytes) = bucket
                 .follow(cluster, &self.writer, is_due && is_ready(bucket))
@@ -388,6 +385,7 @@ impl RunState<'_> {
             .try_collect()
             .await?;
         let settled: Vec<BucketId> = outcomes.iter().filter_map(|(id, _)| *id).collect();
+
         let mut backup = None;
         if is_due && settled.len() == ids.len() {
             backup = Some(self.complete(catalog, BackupTime(now_ms), began).await?);
@@ -395,11 +393,7 @@ impl RunState<'_> {
             self.buckets
                 .values_mut()
                 .for_each(|bucket| bucket.follower.setbacks = 0);
-            if self
-                .buckets
-                .values()
-                .all(|bucket| bucket.scanning.is_none())
-            {
+            if !self.is_scanning() {
                 self.run.leases.release(Purpose::Scan).await;
             }
         } else {
@@ -409,20 +403,39 @@ impl RunState<'_> {
                 self.complete(catalog, BackupTime(now_ms), began).await?;
             }
         }
+
         let is_busy = outcomes
             .iter()
             .any(|(_, bytes)| *bytes > 2 * OBJECT_BYTES as u64);
-        let until_due = self
-            .settled
-            .and_then(|settled| (settled + interval).checked_duration_since(Instant::now()));
-        Ok((
-            backup,
-            if is_busy {
-                Duration::ZERO
-            } else {
-                until_due.unwrap_or(RETRY_PAUSE).min(FOLLOW_PAUSE)
-            },
-        ))
+        Ok((backup, self.pause(is_busy)))
+    }
+
+    /// Begins to follow the new buckets among `ids`, and forgets those that were deleted.
+    fn track(&mut self, ids: &[BucketId]) {
+        let mut known = std::mem::take(&mut self.buckets);
+        for id in ids {
+            let bucket = known.remove(id).unwrap_or_else(|| BucketState::new(*id));
+            self.buckets.insert(*id, bucket);
+        }
+        for deleted in known.into_keys() {
+            self.writer.forget(deleted);
+        }
+    }
+
+    fn is_scanning(&self) -> bool {
+        self.buckets
+            .values()
+            .any(|bucket| bucket.scanning.is_some())
+    }
+
+    /// The time until the next round. A run that `is_busy` with many changes takes no pause.
+    fn pause(&self, is_busy: bool) -> Duration {
+        if is_busy {
+            return Duration::ZERO;
+        }
+        let due = self.settled.map(|settled| settled + self.run.interval);
+        let until_due = due.and_then(|due| due.checked_duration_since(Instant::now()));
+        until_due.unwrap_or(RETRY_PAUSE).min(FOLLOW_PAUSE)
     }
 
     /// A single backup gives up, and a continuous one keeps trying.
@@ -458,48 +471,34 @@ impl RunState<'_> {
         let Run {
             cluster,
             leases,
-            options,
             interval,
-            shipper,
             ..
         } = self.run;
         let repository = leases.repository;
-        // The clock was rounded down.
+
+        // The cluster's time is rounded down to a millisecond, and `time` must be an upper bound.
         let time = BackupTime(cluster.ask(Request::Now).await?).plus(Duration::from_millis(1));
         let last = self.written.as_ref().map(|(last, _)| last);
-        // The two times would be of different clocks.
+        // If the clock was set back during the round, the two times cannot be compared.
         if time <= complete_until {
             return Err(BackupError::Refused(
                 "the cluster's time has gone back: try again".to_owned(),
             ));
         }
+
         self.writer.flush_above(0).await?;
-        let scan = |bucket: &BucketEntry| Some((bucket.id, self.buckets[&bucket.id].scan.clone()?));
-        let contents = Contents {
-            is_whole: options.buckets.is_empty() && catalog.buckets.len() == self.buckets.len(),
-            is_encrypted: repository.recipient.is_some(),
-            has_secrets: self.run.has_secrets(),
-            shipper,
-            buckets: catalog.buckets.iter().filter_map(scan).collect(),
-        };
-        let followed = contents.buckets.keys().map(|id| {
-            let Follower {
-                bytes, positions, ..
-            } = &self.buckets[id].follower;
-            Followed {
-                changes: self.writer.next_number(*id),
-                bytes: *bytes,
-                positions: positions.clone(),
-            }
-        });
+        let contents = self.contents(&catalog);
+        let followed = contents.buckets.keys().map(|id| self.followed(*id));
         let mut body = ManifestBody {
             noted: last.map_or(0, |last| last.body.noted),
             buckets: followed.collect(),
         };
-        let is_in_time = self
-            .settled
-            .replace(began)
-            .is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
+
+        // A backup continues the span of the last one unless it is late, or differs in its
+        // generation or in whether it has all buckets.
+        let settled_before = self.settled.replace(began);
+        let is_in_time =
+            settled_before.is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
         let is_known = self
             .written
             .as_ref()
@@ -527,6 +526,7 @@ impl RunState<'_> {
         repository
             .check_present(self.writer.foundation.clone().take())
             .await?;
+
         let buckets = contents.buckets.len();
         let items = contents.buckets.values().map(|scan| scan.items).sum();
         let Contents {
@@ -534,8 +534,11 @@ impl RunState<'_> {
             has_secrets: secrets,
             ..
         } = contents;
+
+        // While nothing changes, a manifest is written only as a heartbeat.
         let is_idle = is_known && in_span.is_some_and(|last| last.body.buckets == body.buckets);
-        if !is_idle || last.is_some_and(|last| time.since(last.manifest.time) >= HEARTBEAT) {
+        let is_heartbeat_due = last.is_some_and(|last| time.since(last.manifest.time) >= HEARTBEAT);
+        if !is_idle || is_heartbeat_due {
             self.publish(manifest, &mut body, is_idle).await?;
             self.written = Some((
                 Backup {
@@ -546,6 +549,7 @@ impl RunState<'_> {
                 catalog,
             ));
         }
+
         let uploaded_bytes = repository.uploaded_bytes.get();
         Ok(CreatedBackup {
             complete_until,
@@ -576,6 +580,30 @@ impl RunState<'_> {
         repository.put(names[1], contents).await
     }
 
+    /// What a backup of the buckets of `catalog` holds.
+    fn contents(&self, catalog: &Catalog) -> Contents {
+        let scan = |bucket: &BucketEntry| Some((bucket.id, self.buckets[&bucket.id].scan.clone()?));
+        let omits_none = catalog.buckets.len() == self.buckets.len();
+        Contents {
+            is_whole: self.run.options.buckets.is_empty() && omits_none,
+            is_encrypted: self.run.leases.repository.recipient.is_some(),
+            has_secrets: self.run.has_secrets(),
+            shipper: self.run.shipper,
+            buckets: catalog.buckets.iter().filter_map(scan).collect(),
+        }
+    }
+
+    /// How far the changes of a bucket are stored.
+    fn followed(&self, bucket: BucketId) -> Followed {
+        let follower = &self.buckets[&bucket].follower;
+        Followed {
+            changes: self.writer.next_number(bucket),
+            bytes: follower.bytes,
+            positions: follower.positions.clone(),
+        }
+    }
+
+    /// Has the cluster note the backup, and then writes its manifest and its receipt.
     async fn publish(
         &mut self,
         manifest: Manifest,
@@ -608,12 +636,11 @@ impl RunState<'_> {
         leases.check()?;
         let name = Name::Manifest(manifest);
         leases.repository.put(name, &*body).await?;
+
         // The disk may have been swapped meanwhile, or a prune may have overlooked both the lease
         // and the manifest.
-        let present = leases
-            .repository
-            .check_present(self.writer.foundation.replace(vec![name]))
-            .await;
+        let foundation = self.writer.foundation.replace(vec![name]);
+        let present = leases.repository.check_present(foundation).await;
         if let Err(error) = leases.check().and(present) {
             return leases.repository.delete(&[name]).await.and(Err(error));
         }
@@ -640,6 +667,7 @@ impl RunState<'_> {
                     .as_ref()
                     .is_none_or(|scan| is_continuous && is_old(scan))
         });
+
         let order = |(id, bucket): (&BucketId, &mut BucketState)| {
             let (done, scanning) = oneshot::channel();
             bucket.scanning = Some(scanning);

@@ -31,7 +31,7 @@ pub(super) struct Scanner<'a> {
     pub(super) bucket: BucketId,
 }
 
-/// A partition's key, its digest, and its number of items, which tells expired ones.
+/// A partition's key, its digest, and its number of items, which changes when an item expires.
 type Version = (PartitionKey, u64, u64);
 
 impl Scanner<'_> {
@@ -50,6 +50,7 @@ impl Scanner<'_> {
             };
             Ok((group, stored))
         });
+
         let mut stored = pin!(stored.try_buffered(LOOKUPS_MAX));
         while let Some((group, part)) = stored.try_next().await? {
             items += group.iter().map(|partition| partition.items).sum::<u64>();
@@ -57,6 +58,7 @@ impl Scanner<'_> {
             base.chunks.extend(part.chunks);
             base.lists.extend(part.lists);
         }
+
         let id = self.put_ids(self.id("base", &base), &base).await?;
         // The disk may have been swapped during the scan. From here on, the base stands for its
         // chunks.
@@ -80,6 +82,7 @@ impl Scanner<'_> {
             let mut group = Vec::new();
             let mut bytes = 0;
             while let Some(partition) = partitions.try_next().await? {
+                // A large partition is a group by itself, so it is kept for the next step.
                 if weight(&partition) >= GROUP_BYTES_MAX && !group.is_empty() {
                     return Ok(Some((group, (partitions, Some(partition)))));
                 }
@@ -103,6 +106,7 @@ impl Scanner<'_> {
         let Some(versions) = group.iter().map(version).collect::<Option<Vec<Version>>>() else {
             return Ok(None);
         };
+
         let chunk = self.id("group", &versions);
         let list = self.id("list", &versions);
         let found = if self.repository.has(Name::Items(chunk)).await? {
@@ -123,6 +127,7 @@ impl Scanner<'_> {
         } else {
             return Ok(None);
         };
+
         self.meter
             .advance(group.iter().map(|partition| partition.items).sum());
         Ok(Some(found))
@@ -144,6 +149,7 @@ impl Scanner<'_> {
             .iter()
             .map(|partition| (partition.key.clone(), Keys::After(None)))
             .collect();
+
         let mut versions = Vec::<Version>::new();
         let mut chunks = Vec::new();
         let mut records = Vec::new();
@@ -164,6 +170,7 @@ impl Scanner<'_> {
             if record.is_deleted() {
                 return Ok(());
             }
+
             self.meter.advance(1);
             bytes += record.weight();
             let is_last = bytes >= OBJECT_BYTES
@@ -172,11 +179,14 @@ impl Scanner<'_> {
             records.push(record);
             if is_last {
                 chunks.push(self.put_chunk(self.id("part", &digests), &records).await?);
-                (records, digests, bytes) = Default::default();
+                records = Vec::new();
+                digests = Vec::new();
+                bytes = 0;
             }
             Ok(())
         };
         self.cluster.read(self.bucket, &reads, add).await?;
+
         let is_split = !chunks.is_empty();
         if !records.is_empty() {
             let id = if is_split {

@@ -101,18 +101,21 @@ impl<'a> Cluster<'a> {
                     sort_key: key.clone(),
                     values: Vec::new(),
                 };
+
                 loop {
                     unread.append(&mut page.unread);
                     for (record, digest) in page.items {
-                        while let Some(gone) = awaited
-                            .split_off_first()
-                            .filter(|key| **key != record.sort_key)
-                        {
-                            emit(deleted(gone), 0).await?;
+                        // The logged keys before this item have no row.
+                        while let Some(key) = awaited.split_off_first() {
+                            if *key == record.sort_key {
+                                break;
+                            }
+                            emit(deleted(key), 0).await?;
                         }
                         last = Some(record.sort_key.clone());
                         emit(record, digest).await?;
                     }
+
                     let rest = match keys {
                         _ if page.is_last => break,
                         Keys::After(_) => Keys::After(last.clone()),
@@ -123,6 +126,7 @@ impl<'a> Cluster<'a> {
                         .await?
                         .swap_remove(0);
                 }
+
                 for gone in awaited {
                     emit(deleted(gone), 0).await?;
                 }

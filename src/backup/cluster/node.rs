@@ -82,6 +82,7 @@ impl BackupService {
                 .latest
                 .map_err(|unknown| BackupError::Unavailable(unknown.to_string()))
         };
+
         Ok(match request {
             Request::Describe { with_secrets } => {
                 latest()?;
@@ -209,6 +210,7 @@ impl BackupService {
         let mut range = KeyRange::prefix(prefix);
         after.inspect(|after| range.pass(after.as_str()));
         let mut index = self.replicas.index(bucket, range, None);
+
         let mut page = Vec::new();
         let mut bytes = 0;
         while bytes < PAGE_BYTES_MAX
@@ -235,6 +237,7 @@ impl BackupService {
             self.page(Partition::new(bucket, key.clone()), keys, reads.len() == 1)
         });
         let mut read = stream::iter(read).buffered(PARTITION_READS_MAX);
+
         let mut pages = Vec::new();
         let mut bytes = 0;
         while bytes < MESSAGE_BYTES
@@ -275,6 +278,7 @@ impl BackupService {
             item_bytes_max,
             ..PageLimits::default()
         };
+
         let mut page = ItemsPage::default();
         let mut bytes = 0;
         while !page.is_last && bytes < bytes_max {
@@ -291,6 +295,7 @@ impl BackupService {
                 page.items
                     .push((record, item_digest(partition.hash, key, item)));
             };
+
             let progress = match keys {
                 Keys::After(_) => {
                     self.replicas
@@ -360,6 +365,7 @@ async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupErr
         limits,
         ..
     } = *key;
+
     let snapshot = control.snapshot();
     // An import would update a key that exists, which a follower may have revoked meanwhile.
     let command = if key.is_imported && snapshot.key_by_id(id).is_none() {
@@ -385,6 +391,7 @@ async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupErr
         }
     };
     drop(snapshot);
+
     match control.change(command).await {
         Err(ControlError::KeyIdTaken(id)) => Ok(control.snapshot().key_by_id(*id).is_some()),
         created => Ok(created.map(|()| true)?),
@@ -407,6 +414,7 @@ fn restrictions(control: &Control, key: &KeyEntry, now_ms: u64) -> Option<Vec<Co
     let mut commands = Vec::new();
     let present = control.key(&key.id)?;
     let id = present.id;
+
     // Without the mark, the key would outlive its deletion in Garage.
     if key.is_imported && !control.imported.contains(&Imported::Key(id)) {
         let changes = vec![ImportChange::Key {
@@ -421,6 +429,7 @@ fn restrictions(control: &Control, key: &KeyEntry, now_ms: u64) -> Option<Vec<Co
             changes,
         });
     }
+
     let lacking = |present: Option<NonZeroU64>, wanted: Option<NonZeroU64>| {
         wanted.filter(|_| present.is_none()).map(Some)
     };
@@ -442,6 +451,7 @@ fn restrictions(control: &Control, key: &KeyEntry, now_ms: u64) -> Option<Vec<Co
             limits,
         });
     }
+
     // No backup can know which users have signed out since.
     commands.push(Command::RevokeAll {
         key: Some(id),
@@ -469,6 +479,7 @@ fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, Bac
     let id = wanted.id;
     let mut commands = Vec::new();
     let present = control.bucket(id).ok_or(ControlError::NoSuchBucket(id))?;
+
     let quotas = Quotas {
         bytes_max: present.quotas.bytes_max.or(wanted.quotas.bytes_max),
         items_max: present.quotas.items_max.or(wanted.quotas.items_max),
@@ -482,6 +493,7 @@ fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, Bac
             rules: wanted.cors_rules.clone(),
         });
     }
+
     for grant in &wanted.grants {
         let Some(key) = control.key(&grant.key) else {
             continue;
@@ -522,6 +534,7 @@ fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, Bac
             prefix,
         }));
     }
+
     for (key, alias) in &wanted.local_aliases {
         let name = (key.parse()?, alias.parse()?);
         if !present.local_aliases.contains(&name) {
@@ -538,6 +551,7 @@ fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, Bac
             commands.push(Command::AddGlobalAlias { id, alias });
         }
     }
+
     if wanted.is_imported {
         commands.push(Command::Import {
             revision: control.import_revision,

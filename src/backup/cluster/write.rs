@@ -29,25 +29,27 @@ pub(super) async fn plan(
     if records.len() > PAGE_ITEMS_MAX || !records.is_sorted_by(|a, b| a.key() < b.key()) {
         return Err(BackupError::Protocol);
     }
+
     let plans = records
         .chunk_by(|a, b| a.partition == b.partition)
         .map(async |mut records| {
             let partition = &Partition::new(bucket, records[0].partition.clone());
-            let (counts, changed, writes) = Default::default();
             let mut plan = PartitionPlan {
                 partition,
                 mode,
                 now: replicas.time().now(),
-                counts,
-                changed,
-                writes,
+                counts: RestoreCounts::default(),
+                changed: Vec::new(),
+                writes: Vec::new(),
             };
+
             let mut reader = reader_of(Selection::Keys(
                 records
                     .iter()
                     .map(|record| record.sort_key.clone())
                     .collect(),
             ))?;
+            // Records and items both ascend. A record that the items pass over has no row.
             let emit = &mut |key: &str, item: &Item<'_>| {
                 while let Some(record) = records.split_off_first() {
                     if record.sort_key.as_str() == key {
@@ -56,17 +58,17 @@ pub(super) async fn plan(
                     plan.add(record, &Item::empty());
                 }
             };
-            while does_exist
-                && replicas
-                    .read_page(partition, &mut reader, PageLimits::default(), emit)
-                    .await?
-                    == ReadProgress::More
-            {}
+            let mut has_more = does_exist;
+            while has_more {
+                let read = replicas.read_page(partition, &mut reader, PageLimits::default(), emit);
+                has_more = read.await? == ReadProgress::More;
+            }
             records
                 .iter()
                 .for_each(|record| plan.add(record, &Item::empty()));
             Ok::<_, BackupError>((plan.counts, plan.changed, plan.writes))
         });
+
     let mut plans = stream::iter(plans).buffered(PARTITION_READS_MAX);
     let mut counts = RestoreCounts::default();
     let mut changed = Vec::new();
@@ -92,12 +94,11 @@ pub(super) async fn store(replicas: &Replicas, writes: Vec<ItemWrite>) -> Result
         shard,
         writes: Arc::new(writes),
     });
-    match replicas
+
+    let outcomes = replicas
         .write_all(&replicas.layout(), parts.collect(), false)
-        .await
-        .into_iter()
-        .find_map(Result::err)
-    {
+        .await;
+    match outcomes.into_iter().find_map(Result::err) {
         None => Ok(()),
         Some(error)
             if error.class() == WriteErrorClass::CallerFault
@@ -167,18 +168,29 @@ impl PartitionPlan<'_> {
         });
         let is_wanted = wanted.iter().any(Option::is_some);
         let is_present = !present.is_tombstone();
+
         let counts = &mut self.counts;
         match (is_wanted, is_present, self.mode) {
             (true, false, _) => counts.added += 1,
-            (true, true, _) if wanted == values_of(present) => return counts.unchanged += 1,
-            (true, true, RestoreMode::Missing) => return counts.kept += 1,
+            (true, true, _) if wanted == values_of(present) => {
+                counts.unchanged += 1;
+                return;
+            }
+            (true, true, RestoreMode::Missing) => {
+                counts.kept += 1;
+                return;
+            }
             (true, true, _) => counts.changed += 1,
             (false, true, RestoreMode::Exact) => {
                 counts.deleted += 1;
                 wanted = vec![None];
             }
-            (false, ..) => return counts.expired += u64::from(!record.is_deleted()),
+            (false, ..) => {
+                counts.expired += u64::from(!record.is_deleted());
+                return;
+            }
         }
+
         let action = match (is_wanted, is_present) {
             (true, false) => "add",
             (true, true) => "change",

@@ -91,6 +91,7 @@ impl<'r> Leases<'r> {
         held.insert(purpose);
         self.write(purpose).await?;
         drop(held);
+
         let (own, others): (Vec<_>, Vec<_>) = self
             .list()
             .await?
@@ -101,6 +102,7 @@ impl<'r> Leases<'r> {
             .find(|lease| lease.purpose == purpose)
             .ok_or(BackupError::LeaseLapsed)?
             .renewed;
+
         let (in_force, expired): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|lease| lease.is_in_force(now));
         for lease in expired {
@@ -186,18 +188,20 @@ impl<'r> Leases<'r> {
             pause = LEASE_RENEWAL.end.min(2 * pause);
             let began = (Instant::now(), BackupTime::now());
             let held = self.held.lock().await;
+
             // If a lease is gone, the repository was replaced, and the run's earlier objects may be
             // gone too.
             let listed = self.observe().await?;
             for purpose in held.iter() {
-                if !listed
+                let is_listed = listed
                     .iter()
-                    .any(|lease| (lease.run, lease.purpose) == (self.run, *purpose))
-                {
+                    .any(|lease| lease.run == self.run && lease.purpose == *purpose);
+                if !is_listed {
                     return Err(BackupError::LeaseLapsed);
                 }
                 self.write(*purpose).await?;
             }
+
             self.check()?;
             self.renewed.set(began);
         }

@@ -71,6 +71,7 @@ impl RepositoryLocation {
             RepositoryLocation::S3 { bucket, prefix } => {
                 // It fails only if it was done before.
                 let _ = rustls::crypto::ring::default_provider().install_default();
+
                 let builder = AmazonS3Builder::from_env();
                 let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]
                     .iter()
@@ -78,11 +79,11 @@ impl RepositoryLocation {
                 let is_plain = endpoint
                     .as_ref()
                     .is_some_and(|url| url.starts_with("http://"));
-                if endpoint.is_some_and(|url| {
-                    !(is_plain || url.starts_with("https://"))
-                        || url.contains('@')
-                        || url.parse::<http::Uri>().is_err()
-                }) {
+                let is_malformed = endpoint.is_some_and(|url| {
+                    let is_http = is_plain || url.starts_with("https://");
+                    !is_http || url.contains('@') || url.parse::<http::Uri>().is_err()
+                });
+                if is_malformed {
                     return Err(BackupError::Endpoint);
                 }
                 if CREDENTIAL_SOURCES
@@ -91,6 +92,7 @@ impl RepositoryLocation {
                 {
                     return Err(BackupError::NoCredentials);
                 }
+
                 let backoff = BackoffConfig {
                     max_backoff: 4 * RETRY_PAUSE,
                     ..BackoffConfig::default()
@@ -160,6 +162,7 @@ impl FromStr for RepositoryLocation {
                 Ok(RepositoryLocation::Folder(text.into()))
             };
         };
+
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_name = !bucket.is_empty()
             && bucket

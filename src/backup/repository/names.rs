@@ -257,6 +257,8 @@ impl Name {
             }
             _ => return None,
         };
+
+        // Only the exact spelling counts, which also checks the parts that were skipped above.
         (name.to_string() == path).then_some(name)
     }
 }

@@ -128,6 +128,7 @@ impl Repository {
                     Some((generation.parse::<u64>().ok()?, hour.to_owned()))
                 }));
             }
+
             let last_hour = until.time.hour();
             hours
                 .retain(|(generation, hour)| *generation <= until.generation && *hour <= last_hour);
@@ -139,6 +140,7 @@ impl Repository {
                 listed: BTreeSet::new(),
             })
         };
+
         stream::once(start)
             .map_ok(|listing| stream::try_unfold(listing, ManifestListing::take_newest))
             .try_flatten()
@@ -152,7 +154,8 @@ struct ManifestListing<'r> {
     until: PointInTime,
     /// The generations and hours that are not listed yet.
     hours: BTreeSet<(u64, String)>,
-    /// The backups that are not taken yet, each after whether `until` names it exactly.
+    /// The backups that are not taken yet. The flag is set if `until` names one exactly, which
+    /// sorts it last.
     listed: BTreeSet<(bool, Manifest)>,
 }
 

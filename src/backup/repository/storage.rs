@@ -97,6 +97,7 @@ impl Storage {
             Storage::Objects(store) => store,
             Storage::Folder(folder) => return folder.run(name, list).await,
         };
+
         let listed = store.list_with_delimiter(Some(&name.into())).await?;
         let folders = listed.common_prefixes.into_iter().map(|path| (path, None));
         let objects = listed.objects.into_iter().map(|object| {
@@ -109,6 +110,7 @@ impl Storage {
             );
             (object.location, Some((object.size, written)))
         });
+
         let children = folders.chain(objects);
         Ok(children
             .filter_map(|(path, object)| {
@@ -131,6 +133,8 @@ impl Folder {
         let name = name.to_owned();
         let work = move || {
             let is_known = folder.marker.get().is_some();
+            // A folder that has vanished must not pass for a missing object, so the error loses its
+            // kind.
             let opened = File::open(&folder.path).map_err(|error| {
                 if is_known {
                     io::Error::other(error)
@@ -138,6 +142,7 @@ impl Folder {
                     error
                 }
             })?;
+
             let root = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
             let is_own = match found(read(&root, MARKER))? {
                 Some(marker) => *folder.marker.get_or_init(|| marker.clone()) == marker,
@@ -178,6 +183,7 @@ fn write(root: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     parents(root, name)?
         .iter()
         .try_for_each(|parent| create_folder(parent))?;
+
     let path = root.join(name);
     let staged = root.join(format!("{name}#{}", rand::random::<u64>()));
     let sync = |file: &File| {

@@ -1,6 +1,7 @@
 //! `troupe backup`. The command itself reads and writes the repository, and calls a node only for
 //! the cluster's data.
 
+mod progress;
 mod text;
 
 use super::client::{Client, ClientError};
@@ -10,19 +11,18 @@ use clap::{Args, Subcommand, ValueEnum};
 use futures_util::future::LocalBoxFuture;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
+use progress::Display;
 use reqwest::StatusCode;
 use serde_json::json;
-use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::time::timeout;
 use troupe_backup::{
     BackupError, BackupOptions, BackupRequest, BackupTime, Cluster, ClusterAccess, Meter,
     PartitionFilter, PrivateKeys, Recipient, Repository, RepositoryLocation, Restore,
     RestoreCounts, RestoreMode, RestoreOptions, RestoreTime, Retention, Verification,
 };
 use troupe_base::ids::PartitionKey;
-use troupe_config::{Secret, duration};
+use troupe_config::Secret;
 use troupe_control::Alias;
 
 /// `list`, `verify` and `prune` do not ask for the `client`, so they need neither a node nor its
@@ -36,6 +36,7 @@ pub(super) async fn run(
         meter: Meter::default(),
         is_quiet,
     };
+
     match command {
         BackupCommand::AuthKey { identity } => {
             let keys = PrivateKeys::read(&identity)?.auth_keys();
@@ -49,15 +50,8 @@ pub(super) async fn run(
             plain_secrets,
             new_repository,
         } => {
-            let auth_key = auth_key
-                .map(|file| Secret::read_file(&file, true))
-                .transpose();
-            let auth_key =
-                auth_key.map_err(|error| BackupError::Refused(format!("--auth-key: {error}")))?;
-            let auth_key = auth_key.as_ref().map_or("", Secret::reveal);
-            let recipient = recipient
-                .map(|text| Recipient::new(&text, auth_key))
-                .transpose()?;
+            let recipient = read_recipient(recipient, auth_key)?;
+
             let node = NodeAccess::connect(client()?, "CreateBackup").await?;
             let repository = Repository::open_or_create(&repository.repository, recipient)?;
             let options = BackupOptions {
@@ -120,6 +114,21 @@ pub(super) async fn run(
     }
 }
 
+/// The recipient of `--recipient`, with the authentication key from the file of `--auth-key`.
+fn read_recipient(
+    public_key: Option<String>,
+    auth_key_file: Option<PathBuf>,
+) -> Result<Option<Recipient>, BackupError> {
+    let auth_key = auth_key_file
+        .map(|file| Secret::read_file(&file, true))
+        .transpose()
+        .map_err(|error| BackupError::Refused(format!("--auth-key: {error}")))?;
+    let auth_key = auth_key.as_ref().map_or("", Secret::reveal);
+    public_key
+        .map(|text| Recipient::new(&text, auth_key))
+        .transpose()
+}
+
 /// Whether a text has more than the beginning of a private key of age.
 pub(super) fn holds_private_key(text: &str) -> bool {
     text.split_once("AGE-SECRET-KEY-")
@@ -166,23 +175,24 @@ async fn restore(
         .await?;
     let plan = restore.report();
     let text = text::planned(plan, &options, args.dry_run);
+
     let has_work = options.bucket.is_none()
         || plan
             .buckets
             .iter()
             .any(|bucket| bucket.new || bucket.items.written() > 0);
-    if options.partitions != PartitionFilter::All
-        && plan
-            .buckets
-            .iter()
-            .all(|bucket| bucket.items == RestoreCounts::default())
-    {
+    let is_empty = plan
+        .buckets
+        .iter()
+        .all(|bucket| bucket.items == RestoreCounts::default());
+    if options.partitions != PartitionFilter::All && is_empty {
         let reason = "the backup has no item in these partitions: check the key, or choose an earlier backup with --at";
         return Ok(Report::new(plan, text).failing(Some(CliError::BadBackups(reason))));
     }
     if args.dry_run || !has_work {
         return Ok(Report::new(plan, format!("{text}\nNothing was changed.")));
     }
+
     if !(display.is_quiet && args.yes) {
         eprintln!(
             "{text}\nIf the restore is interrupted, run it again with --at {}.",
@@ -451,57 +461,6 @@ impl ClusterAccess for NodeAccess {
                     _ => BackupError::Unavailable(error.to_string()),
                 })
         })
-    }
-}
-
-// Progress on standard error: one line that changes in a terminal, and a line every few seconds in
-// a log.
-
-const TERMINAL_PERIOD: Duration = Duration::from_millis(250);
-const LOG_PERIOD: Duration = Duration::from_secs(10);
-const CLEAR_LINE: &str = "\r\x1b[K";
-
-struct Display {
-    meter: Meter,
-    is_quiet: bool,
-}
-
-impl Display {
-    async fn during<T>(&self, mut work: impl Future<Output = T> + Unpin) -> T {
-        if self.is_quiet {
-            return work.await;
-        }
-        let (period, before, after) = if io::stderr().is_terminal() {
-            (TERMINAL_PERIOD, CLEAR_LINE, "")
-        } else {
-            (LOG_PERIOD, "", "\n")
-        };
-        loop {
-            let outcome = timeout(period, &mut work).await;
-            // A closed standard error must not end the work.
-            let _ = write!(io::stderr(), "{before}");
-            match outcome {
-                Ok(outcome) => return outcome,
-                Err(_) => _ = write!(io::stderr(), "{}{after}", self.line()),
-            }
-        }
-    }
-
-    fn line(&self) -> String {
-        let Some(reading) = self.meter.read() else {
-            return "Waiting for the node and the repository".to_owned();
-        };
-        match reading.left() {
-            Some(left) => {
-                let percent = reading.done.saturating_mul(100) / reading.total.max(1);
-                format!(
-                    "{}: {percent} %, {} left",
-                    reading.step,
-                    duration(left.as_secs() + 1)
-                )
-            }
-            None => reading.step.to_owned(),
-        }
     }
 }
 

@@ -36,6 +36,7 @@ pub(super) fn spans(spans: &[BackupSpan]) -> String {
     let Some(newest) = spans.last().map(|span| span.to) else {
         return "The repository has no complete backup.".to_owned();
     };
+
     let word = |is_so| if is_so { "yes" } else { "no" }.to_owned();
     let rows = spans.iter().map(|span| {
         let mut row = vec![
@@ -56,6 +57,7 @@ pub(super) fn spans(spans: &[BackupSpan]) -> String {
         }
         row
     });
+
     format!(
         "{}\n\nThe newest backup was made {}. While nothing changes, a continuous backup adds one every two minutes.",
         table(
@@ -73,6 +75,7 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
         counted(found.backups, "backup"),
         Bytes(found.bytes)
     );
+
     if found.faults.is_empty() {
         text += "No object is damaged or missing.\n";
     } else {
@@ -96,6 +99,7 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
                  or run `troupe backup create`: either uploads again what the cluster still holds. A backup that still \
                  lacks an object then is lost in part. --since with a time after the last such backup accepts that.\n";
     }
+
     if let Some(newest) = found.newest_intact {
         text += &format!(
             "The newest intact backup is of {newest}, {}.\n",
@@ -140,6 +144,7 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_item
         Some(_) => format!("{distance} before the time that you gave"),
         None => format!("the newest, {distance} old; --at chooses an earlier one"),
     };
+
     let rows = plan.buckets.iter().map(|bucket| {
         let RestoreCounts {
             added,
@@ -165,6 +170,7 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_item
         plan.time,
         table(&head, rows)
     );
+
     for bucket in plan
         .buckets
         .iter()
@@ -185,12 +191,12 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_item
             bucket.name
         );
     }
+
     if plan.buckets.iter().any(|bucket| bucket.items.kept > 0) {
         text += "Items to keep differ from the backup. `--mode replace` would overwrite them.\n";
     }
-    if options.bucket.is_none()
-        || (options.into.is_none() && plan.buckets.iter().any(|bucket| bucket.new))
-    {
+    let recreates_bucket = options.into.is_none() && plan.buckets.iter().any(|bucket| bucket.new);
+    if options.bucket.is_none() || recreates_bucket {
         text += "Names, permissions, quotas and CORS rules are restored too, where none are set.\n";
     }
     text.extend(

@@ -1,26 +1,22 @@
 //! The items of an import: one copy for each bucket. Both servers take a bucket's id as its name,
 //! so it needs no alias.
 
-use crate::client::{Client, ClientError};
+use super::temporary_key::TemporaryKey;
+use crate::client::Client;
 use crate::error::{CliError, ImportError};
-use crate::limits::{
-    GRANT_CHECKS_MAX, IMPORT_CHECK_INTERVAL, IMPORT_KEY_LIFE, IMPORT_PROGRESS_INTERVAL,
-};
+use crate::limits::{GRANT_CHECKS_MAX, IMPORT_CHECK_INTERVAL, IMPORT_PROGRESS_INTERVAL};
 use crate::report::table;
 use clap::Args;
-use jiff::Timestamp;
 use k2v_client::{Bucket, Error, ItemLimits, K2vClient, KeyRange};
 use k2v_copy::{Copier, CopyError, Difference, Location, Options, Progress, retry_policy};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::fmt;
 use std::path::PathBuf;
-use tokio::sync::OnceCell;
 use tokio::time::Instant;
-use troupe_admin::model::{GetKeyInfoResponse, ListBucketsResponseItem, ListKeysResponseItem};
+use troupe_admin::model::ListBucketsResponseItem;
 use troupe_base::clock::wall_now;
-use troupe_garage::{GarageAdmin, GarageState, IMPORT_KEY_NAME};
+use troupe_garage::{GarageAdmin, GarageState};
 
 /// A file beside the records of a bucket: an import has said that applications may switch.
 const SWITCHED: &str = "switched";
@@ -98,9 +94,11 @@ impl<'a> ItemsImport<'a> {
             .await
             .map_err(ImportError::GarageK2v)?;
         let of_troupe = limits_at(&args.k2v).await.map_err(ImportError::TroupeK2v)?;
+        // Only Troupe publishes its limits.
         let (None, Some(limits)) = (of_garage, of_troupe) else {
             return Err(ImportError::Endpoints.into());
         };
+
         let buckets: Vec<ListBucketsResponseItem> = troupe.get("ListBuckets", &[]).await?;
         Ok(ItemsImport {
             args,
@@ -123,12 +121,13 @@ impl<'a> ItemsImport<'a> {
             buckets: BTreeMap::new(),
             unreadable: Vec::new(),
         };
+
         for (id, bucket) in garage.buckets.iter().filter(|(id, _)| ids.contains(*id)) {
             let name = self.name(id, &bucket.aliases);
             let Some(reader) = reader(garage, id) else {
-                report
-                    .unreadable
-                    .extend((!self.garage.has_deleted(id).await).then(|| name.clone()));
+                if !self.garage.has_deleted(id).await {
+                    report.unreadable.push(name.clone());
+                }
                 continue;
             };
             let source = self
@@ -183,6 +182,7 @@ impl<'a> ItemsImport<'a> {
             .read_index(&KeyRange::all().limit(1))
             .await
             .map_err(ImportError::GarageK2v)?;
+
         let id = source.name();
         let (from, to) = self.locations(name);
         // A new bucket has deleted nothing, whatever the records of a trial with an earlier Troupe
@@ -202,6 +202,7 @@ impl<'a> ItemsImport<'a> {
             options: &options,
             started: self.started,
         };
+
         let mut shown = Instant::now();
         let mut progress = |progress: Progress<'_>| match progress {
             Progress::Found(finding)
@@ -221,6 +222,7 @@ impl<'a> ItemsImport<'a> {
             }
             Progress::Found(_) | Progress::Compared(_) => {}
         };
+
         let report = match pass {
             Pass::Copy => copier.run(&self.target(id).await?, &mut progress).await,
             Pass::DryRun | Pass::Plan if is_new => copier.plan(None, &mut progress).await,
@@ -338,6 +340,7 @@ impl fmt::Display for ItemsReport {
                 .chain(counts.map(|count| count.to_string()))
                 .collect()
         });
+
         let (copied, deleted) = if self.pass == Pass::Copy {
             ("Copied", "Deleted")
         } else {
@@ -351,6 +354,7 @@ impl fmt::Display for ItemsReport {
             f,
             "Items, from Garage (the source) to Troupe (the target):\n{table}"
         )?;
+
         for (name, bucket) in &self.buckets {
             let examples = bucket
                 .examples
@@ -364,93 +368,5 @@ impl fmt::Display for ItemsReport {
         self.unreadable.iter().try_for_each(|name| {
             write!(f, "\n{name}: no valid key of Garage may read its items: run `garage bucket allow --read {name} --key KEY`")
         })
-    }
-}
-
-// The key with which an import reads and writes Troupe's buckets. Garage's keys may lack the
-// permissions.
-//
-// It is created on first use, and its secret is never shown. If the import is killed, the key
-// expires, and the next import deletes it.
-
-pub(super) struct TemporaryKey<'a> {
-    troupe: &'a Client,
-    name: String,
-    key: OnceCell<GetKeyInfoResponse>,
-}
-
-impl<'a> TemporaryKey<'a> {
-    pub(super) fn new(troupe: &'a Client, garage_url: &str) -> Self {
-        TemporaryKey {
-            troupe,
-            name: format!("{IMPORT_KEY_NAME} {garage_url:.80}"),
-            key: OnceCell::new(),
-        }
-    }
-
-    /// Returns the id and the secret.
-    pub(super) async fn allow(&self, bucket_id: &str) -> Result<(&str, &str), ClientError> {
-        let settings = self.settings();
-        let key = self
-            .key
-            .get_or_try_init(|| self.troupe.post("CreateKey", &[], &settings))
-            .await?;
-        let permissions = json!({ "read": true, "write": true });
-        let grant = json!({ "bucketId": bucket_id, "accessKeyId": key.access_key_id, "permissions": permissions });
-        self.troupe
-            .post::<Value>("AllowBucketKey", &[], &grant)
-            .await?;
-        Ok((
-            &key.access_key_id,
-            key.secret_access_key.as_deref().unwrap_or_default(),
-        ))
-    }
-
-    pub(super) async fn keep_alive(&self) -> Infallible {
-        loop {
-            tokio::time::sleep(IMPORT_KEY_LIFE / 6).await;
-            if let Err(error) = self.renew().await {
-                eprintln!(
-                    "The import's key in Troupe was not renewed, which is tried again: {error}"
-                );
-            }
-        }
-    }
-
-    pub(super) async fn renew(&self) -> Result<(), ClientError> {
-        let Some(id) = self.id() else { return Ok(()) };
-        self.troupe
-            .post::<Value>("UpdateKey", &[("id", id)], &self.settings())
-            .await
-            .map(drop)
-    }
-
-    pub(super) async fn delete(self) -> Result<(), ClientError> {
-        let Some(id) = self.id() else { return Ok(()) };
-        self.troupe
-            .post("DeleteKey", &[("id", id)], &json!({}))
-            .await
-    }
-
-    /// Deletes the keys of earlier imports from the same Garage.
-    pub(super) async fn delete_abandoned(&self) -> Result<(), ClientError> {
-        let keys: Vec<ListKeysResponseItem> = self.troupe.get("ListKeys", &[]).await?;
-        for key in keys
-            .iter()
-            .filter(|key| key.name == self.name && self.id() != Some(&key.id))
-        {
-            self.troupe
-                .post::<()>("DeleteKey", &[("id", &key.id)], &json!({}))
-                .await?;
-        }
-        Ok(())
-    }
-
-    fn id(&self) -> Option<&str> {
-        self.key.get().map(|key| key.access_key_id.as_str())
-    }
-
-    fn settings(&self) -> Value {
-        json!({ "name": self.name, "expiration": (Timestamp::now() + IMPORT_KEY_LIFE).to_string() })
     }
 }

@@ -1,23 +1,21 @@
 //! `troupe garage`. The command itself reads Garage, and sends what it has read to a node.
 
+mod import;
 mod items;
+mod temporary_key;
 
 use super::client::Client;
-use super::error::{CliError, ImportError};
-use super::limits::{GARAGE_INDEX_CHECKS_MAX, IMPORT_CHECK_INTERVAL};
-use super::report::{Report, confirm};
+use super::error::CliError;
+use super::report::Report;
 use clap::{Args, Subcommand};
 use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
-use items::{ItemsArgs, ItemsImport, ItemsReport, Pass, TemporaryKey};
-use k2v_copy::Difference;
-use serde_json::json;
+use import::{ImportArgs, run_import};
 use std::io::{self, Write};
 use std::path::PathBuf;
 use troupe_config::{Secret, cleaned};
 use troupe_garage::{
-    FollowerStatus, GarageAdmin, GarageError, GarageFollower, GarageS3, SYNC_CALL, SettingsImport,
-    SyncReport, TroupeAccess,
+    FollowerStatus, GarageAdmin, GarageError, GarageFollower, SYNC_CALL, TroupeAccess,
 };
 use troupe_node::StopSignals;
 
@@ -84,196 +82,13 @@ impl TroupeAccess for Client {
     }
 }
 
-// `troupe garage import`: plan, confirm, import keys and buckets, copy the items, and say whether
-// to switch.
-//
-// Garage is only read, with its admin token and its own keys. So no interruption can leave anything
-// behind there.
-
-#[derive(Debug, Args)]
-pub(crate) struct ImportArgs {
-    #[command(flatten)]
-    garage: GarageArgs,
-    /// The S3 API of Garage, such as `http://garage:3900`; before Garage 2.3, CORS rules are read
-    /// there
-    #[arg(long, value_name = "URL")]
-    garage_s3: Option<String>,
-    #[command(flatten)]
-    items: ItemsArgs,
-    /// Import only keys, buckets, aliases, grants and CORS rules
-    #[arg(long)]
-    no_items: bool,
-    /// Print the plan, and import nothing
-    #[arg(long)]
-    dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
-}
-
-const ONLY_PLANNED: &str = "This was the plan. Nothing was imported.";
-const SWITCH: &str = "Verified: Troupe has every write of Garage. Switch the applications to Troupe now.\n\
-    If one could still write to Garage during this import, import once more after the switch.";
-
-async fn run_import(client: &Client, args: ImportArgs) -> Result<Report, CliError> {
-    let key = TemporaryKey::new(client, &args.garage.garage_admin);
-    let report = tokio::select! {
-        report = import(client, &key, &args) => report,
-        never = key.keep_alive() => match never {},
-    };
-    if let Err(error) = key.delete().await {
-        eprintln!("The import's key in Troupe was not deleted, and will expire: {error}");
-    }
-    report
-}
-
-async fn import(
-    client: &Client,
-    key: &TemporaryKey<'_>,
-    args: &ImportArgs,
-) -> Result<Report, CliError> {
-    let garage = args.garage.connect()?;
-    let s3 = args
-        .garage_s3
-        .as_ref()
-        .map(|url| GarageS3::new(url, &args.items.garage_region))
-        .transpose()?;
-    let settings = SettingsImport {
-        garage: &garage,
-        s3: s3.as_ref(),
-        troupe: client,
-    };
-    let (state, changes) = settings.plan().await?;
-    if state.buckets.is_empty() {
-        return Err(ImportError::NoBuckets.into());
-    }
-    if args.no_items {
-        return import_settings(&settings, changes, args).await;
-    }
-    let items = ItemsImport::connect(&args.items, &garage, client, key).await?;
-    let is_indexed = await_index(&garage).await?;
-    let plan = items
-        .run(
-            &state,
-            &changes.buckets,
-            if args.dry_run {
-                Pass::DryRun
-            } else {
-                Pass::Plan
-            },
-        )
-        .await?;
-    let undone = match items.late_deletions(&plan) {
-        Some(deletions @ 1..) if !args.items.options.delete => {
-            Some(ImportError::LateDeletions(deletions))
-        }
-        Some(_) if changes.widens_access => Some(ImportError::LateGrants),
-        Some(_) | None => None,
-    };
-    if undone.is_some() {
-        return Ok(report(&changes, &plan, undone, ""));
-    }
-    if args.dry_run {
-        let failure = has_refusals(&changes, &plan)
-            .then_some(ImportError::Refused)
-            .or(undecided(&plan));
-        return Ok(report(&changes, &plan, failure, ONLY_PLANNED));
-    }
-    if !args.items.options.skip_errors && has_refusals(&changes, &plan) {
-        return Ok(report(&changes, &plan, Some(ImportError::NotBegun), ""));
-    }
-    if !changes.changes.is_empty() || plan.total() > 0 {
-        eprintln!("The plan:\n{changes}\n{plan}\n");
-        confirm(args.yes, "Import this?")?;
-        key.renew().await?;
-    }
-
-    let (state, changes) = settings.apply().await?;
-    let copied = items.run(&state, &changes.buckets, Pass::Copy).await?;
-    key.delete_abandoned().await?;
-    let written_meanwhile = copied
-        .total()
-        .saturating_sub(plan.total())
-        .max(copied.rest());
-    let failure = undecided(&copied)
-        .or((written_meanwhile > 0).then_some(ImportError::StillWritten(written_meanwhile)))
-        .or((!is_indexed).then_some(ImportError::IndexLags));
-    // Writes in Troupe show that applications have switched already.
-    if failure.is_none()
-        || copied.count(|kind| matches!(kind, Difference::Newer | Difference::Conflict)) > 0
-    {
-        items.mark_switch(&copied)?;
-    }
-    let failure = failure.or(has_refusals(&changes, &copied).then_some(ImportError::Skipped));
-    Ok(report(&changes, &copied, failure, SWITCH))
-}
-
-async fn import_settings(
-    settings: &SettingsImport<'_>,
-    mut changes: SyncReport,
-    args: &ImportArgs,
-) -> Result<Report, CliError> {
-    let is_applied =
-        !args.dry_run && (changes.refusals.is_empty() || args.items.options.skip_errors);
-    if is_applied && !changes.changes.is_empty() {
-        eprintln!("The plan:\n{changes}\n");
-        confirm(args.yes, "Import this?")?;
-        changes = settings.apply().await?.1;
-    }
-    let text = if is_applied {
-        changes.to_string()
-    } else {
-        format!("{changes}\n{ONLY_PLANNED}")
-    };
-    Ok(Report::new(&changes, text)
-        .failing((!changes.refusals.is_empty()).then(|| ImportError::Refused.into())))
-}
-
-/// Waits for a moment at which Garage's index lists every partition. Returns whether one came.
-async fn await_index(garage: &GarageAdmin) -> Result<bool, CliError> {
-    for _ in 0..GARAGE_INDEX_CHECKS_MAX {
-        if garage.is_index_current().await? {
-            return Ok(true);
-        }
-        tokio::time::sleep(IMPORT_CHECK_INTERVAL).await;
-    }
-    Ok(false)
-}
-
-fn has_refusals(settings: &SyncReport, items: &ItemsReport) -> bool {
-    !settings.refusals.is_empty()
-        || !items.unreadable.is_empty()
-        || items.count(|kind| matches!(kind, Difference::Refused(_))) > 0
-}
-
-/// The items that need the operator. Troupe's own writes do not: they are expected after the
-/// switch.
-fn undecided(items: &ItemsReport) -> Option<ImportError> {
-    let count = items.count(|kind| !matches!(kind, Difference::Newer | Difference::Refused(_)));
-    (count > 0).then_some(ImportError::Differs(count))
-}
-
-fn report(
-    settings: &SyncReport,
-    items: &ItemsReport,
-    failure: Option<ImportError>,
-    success: &str,
-) -> Report {
-    let text = format!(
-        "{settings}\n{items}\n{}",
-        if failure.is_none() { success } else { "" }
-    );
-    let mut answer = json!(settings);
-    answer["items"] = items.to_json();
-    Report::new(&answer, text.trim_end()).failing(failure.map(CliError::from))
-}
-
 /// A wrong address or token ends the command at its start. Later failures are printed, and it keeps
 /// trying.
 async fn follow(client: &Client, garage: &GarageAdmin, is_quiet: bool) -> Result<Report, CliError> {
     let follower = GarageFollower::new(garage, client);
     follower.check().await?;
     let mut signals = StopSignals::listen()?;
+
     let mut shown = None;
     // A closed pipe must not end the following.
     let print = |line: &str| _ = writeln!(io::stderr(), "{:.0} {line}", jiff::Timestamp::now());
@@ -282,7 +97,9 @@ async fn follow(client: &Client, garage: &GarageAdmin, is_quiet: bool) -> Result
             .iter()
             .filter(|_| !is_quiet)
             .for_each(|change| print(change));
-        if shown.replace(status.problem.clone()).as_ref() != Some(&status.problem) {
+        let has_changed = shown.as_ref() != Some(&status.problem);
+        if has_changed {
+            shown = Some(status.problem.clone());
             match &status.problem {
                 Some(problem) => print(&format!("warning: {problem}")),
                 None if is_quiet => {}
@@ -290,6 +107,7 @@ async fn follow(client: &Client, garage: &GarageAdmin, is_quiet: bool) -> Result
             }
         }
     };
+
     follower.run(signals.wait(), on_round).await;
     Ok(Report::done(
         "Stopped following. Keys and buckets stay as they are now.".to_owned(),

@@ -38,6 +38,7 @@ pub(crate) fn start() {
     let filter = variable("RUST_LOG").or_else(|| variable("TROUPE_LOG"));
     let filter = filter.unwrap_or_else(|| FILTER_DEFAULT.to_owned());
     let format = variable("TROUPE_LOG_FORMAT").unwrap_or_default();
+
     let mut builder = Builder::from_env(Env::default());
     let dropped = Arc::new(AtomicU64::new(0));
     // Without another thread, each thread writes its own lines.
@@ -49,6 +50,7 @@ pub(crate) fn start() {
     if stderr().is_terminal() && variable("NO_COLOR").is_none() {
         builder.write_style(WriteStyle::Always);
     }
+
     if format == "json" {
         builder.format(|out, record| writeln!(out, "{}", json_line(record)));
     } else if journal_reads_stderr() {
@@ -61,19 +63,21 @@ pub(crate) fn start() {
             writeln!(out, "<{priority}>{target}: {text}")
         });
     }
+
     let output = builder.build();
     log::set_max_level(output.filter());
-    if log::set_boxed_logger(Box::new(LimitedLogger {
+    let logger = LimitedLogger {
         output,
         limiter: Mutex::default(),
         dropped,
-    }))
-    .is_ok()
-    {
+    };
+    let is_first_start = log::set_boxed_logger(Box::new(logger)).is_ok();
+    if is_first_start {
         actix_rt::spawn(troupe_base::job::every(WINDOW, async || {
             log::logger().flush();
         }));
     }
+
     if !["", "text", "json"].contains(&format.as_str()) {
         log::warn!("TROUPE_LOG_FORMAT is `{format}`: it can be `text` or `json`");
     }
@@ -154,6 +158,7 @@ impl Log for LimitedLogger {
                     .build(),
             );
         }
+
         let dropped = self.dropped.load(Ordering::Relaxed);
         if dropped > 0 {
             let message = format_args!(
@@ -296,11 +301,13 @@ impl Limiter {
         } else {
             SITE_LINES_MAX
         };
+
         if written.len() < lines_max && equal.count() < EQUAL_LINES_MAX && of_user < USER_LINES_MAX
         {
             written.push((hash, user));
             return true;
         }
+
         let suppressed = self.suppressed.entry(site).or_default();
         *suppressed = Suppressed {
             count: suppressed.count + 1,
@@ -399,8 +406,8 @@ const EQUAL_LINES_MAX: usize = 5;
 /// the others.
 const USER_LINES_MAX: usize = 10;
 
-/// Lines of one log statement up to which the first line of each prefix is still written, so that a
-/// few users cannot either.
+/// Up to so many lines of one log statement, the first line of each prefix is still written. So a
+/// few users together cannot hide the others either.
 const FIRST_LINES_MAX: usize = 1000;
 
 /// How long a thread waits until its line is written. After that no thread waits until the log has

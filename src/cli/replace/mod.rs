@@ -203,6 +203,7 @@ impl Replacement {
     ) -> Result<UpdateClusterLayoutRequest, CliError> {
         let version = cluster.layout.version.saturating_add(1);
         self.check_replicas(client, cluster, &role, version).await?;
+
         let assign = NodeRoleChange {
             id: self.new.clone(),
             action: NodeRoleAction::Assign(role.clone()),
@@ -215,6 +216,7 @@ impl Replacement {
             roles: vec![assign, remove],
             parameters: None,
         };
+
         let message = match client
             .post("PreviewClusterLayoutChanges", &[], &changes)
             .await?
@@ -236,6 +238,7 @@ impl Replacement {
                 message
             }
         };
+
         confirm(args.yes, &self.question(cluster, &role, &message))?;
         Ok(changes)
     }
@@ -269,6 +272,7 @@ impl Replacement {
         if cluster.is_up(&self.old) {
             return Ok(());
         }
+
         let map: GetShardMapResponse = client.get("GetShardMap", &[]).await?;
         let mut gone = cluster.gone();
         gone.insert(self.old.clone());
@@ -276,6 +280,7 @@ impl Replacement {
         if shards == 0 {
             return Ok(());
         }
+
         let old = short(&self.old);
         let new = short(&self.new);
         let capacity = role
@@ -313,6 +318,7 @@ impl Replacement {
             }
             (false, None) => "is down: if it comes back, it is refused".to_owned(),
         };
+
         format!(
             "Node {old} {becomes_of_old}.\nNode {new} takes its place in zone {}, capacity: {}.\n\n{}\n\nReplace the node?",
             role.zone,
@@ -362,6 +368,7 @@ impl Replacement {
             named(cluster, &self.new)
         )];
         left.extend(self.awaited_down_nodes(cluster));
+
         let mut map: GetShardMapResponse = client.get("GetShardMap", &[]).await?;
         map.versions
             .retain(|version| version.version < cluster.layout.version);
@@ -480,6 +487,7 @@ pub(super) async fn run(client: &Client, args: &ReplaceArgs) -> Result<Report, C
     let replacement = Replacement::find(&cluster, args)?;
     let mut is_applied = false;
     let mut printed = Vec::new();
+
     loop {
         match replacement.next_step(&cluster)? {
             ReplaceStep::Apply(_) if is_applied => {

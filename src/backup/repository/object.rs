@@ -1,0 +1,149 @@
+//! The bytes of an object.
+//!
+//! ```text
+//! object  "troupe" ‖ format u8 ‖ cluster id ‖ body ‖ tag ‖ SHA-256(digest ‖ tag)
+//! body    0 ‖ zstd(content) ‖ padding | 1 ‖ age(zstd(content) ‖ padding)
+//! digest  SHA-256(name ‖ 0 ‖ all before the tag)
+//! tag     HMAC-SHA256(authentication key, digest); zeros without a recipient
+//! ```
+//!
+//! The checksum finds damage without any key. The tag binds the bytes to their name and their
+//! cluster, and is checked before anything is decrypted or decompressed. `repository` only says
+//! which cluster to expect, and outlives changes of the key, so its tag is not checked.
+
+use super::Repository;
+use super::encryption::{PrivateKeys, Recipient};
+use super::names::Name;
+use crate::error::BackupError;
+use crate::limits::{EXPANSION_MAX, OBJECT_BYTES_MAX};
+use sha2::{Digest, Sha256};
+use std::io::{self, Read};
+use troupe_base::ids::ClusterId;
+
+const MAGIC: &[u8] = b"troupe";
+const FORMAT: u8 = 5;
+
+/// The fastest regular level: a continuous backup shares its processor with clients.
+const ZSTD_LEVEL: i32 = 1;
+
+/// That level needs a window of 2^19 bytes.
+const ZSTD_WINDOW_LOG_MAX: u32 = 21;
+
+impl Repository {
+    pub(crate) fn pack(
+        &self,
+        name: Name,
+        content: &[u8],
+        to: Option<&Recipient>,
+    ) -> io::Result<Vec<u8>> {
+        let cluster = self
+            .cluster
+            .get()
+            .ok_or_else(|| io::Error::other("the repository was not claimed"))?;
+
+        let mut compressed = zstd::bulk::compress(content, ZSTD_LEVEL)?;
+        // The padding keeps the object within the expansion that `unpack` accepts.
+        compressed.resize(compressed.len().max(content.len() / EXPANSION_MAX), 0);
+        let mut object = [MAGIC, &[FORMAT], &cluster.0, &[u8::from(to.is_some())]].concat();
+        match to {
+            Some(recipient) => recipient.encrypt(&compressed, &mut object)?,
+            None => object.extend(compressed),
+        }
+
+        let digest = digest(name, &object);
+        let tag = self
+            .recipient
+            .as_ref()
+            .map_or([0; 32], |recipient| recipient.auth_key.tag(&digest));
+        object.extend([tag, checksum(&digest, &tag)].concat());
+
+        if content.len().max(object.len()) as u64 >= OBJECT_BYTES_MAX {
+            return Err(io::Error::other(
+                "it has an item of more than 100 MiB, which could not be restored",
+            ));
+        }
+        Ok(object)
+    }
+
+    /// [`BackupError::NoIdentity`] implies that the checksum is right.
+    pub(crate) fn unpack(&self, name: Name, object: &[u8]) -> Result<Vec<u8>, BackupError> {
+        let damaged = || BackupError::Damaged(name.to_string());
+        let compressed: Box<dyn Read> = match self.authentic_body(name, object)? {
+            [0, body @ ..] => Box::new(body),
+            [1, body @ ..] => Box::new(
+                self.keys
+                    .as_ref()
+                    .ok_or(BackupError::NoIdentity)?
+                    .decrypt(body)
+                    .map_err(|_| damaged())?,
+            ),
+            _ => return Err(damaged()),
+        };
+
+        let bytes_max = OBJECT_BYTES_MAX.min(object.len().saturating_mul(EXPANSION_MAX) as u64);
+        let mut content = Vec::new();
+        let read = zstd::Decoder::new(compressed).and_then(|mut body| {
+            body.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+            body.single_frame()
+                .take(bytes_max)
+                .read_to_end(&mut content)
+        });
+        if read.is_ok_and(|bytes| (bytes as u64) < bytes_max) {
+            Ok(content)
+        } else {
+            Err(damaged())
+        }
+    }
+
+    /// The body of an object whose checksum, format, tag and cluster are right.
+    fn authentic_body<'o>(&self, name: Name, object: &'o [u8]) -> Result<&'o [u8], BackupError> {
+        let damaged = || BackupError::Damaged(name.to_string());
+        let (rest, sum) = object.split_last_chunk().ok_or_else(damaged)?;
+        let (rest, tag) = rest.split_last_chunk().ok_or_else(damaged)?;
+        let digest = digest(name, rest);
+        let checked = rest
+            .strip_prefix(MAGIC)
+            .filter(|_| checksum(&digest, tag) == *sum);
+        let [FORMAT, rest @ ..] = checked.ok_or_else(damaged)? else {
+            return Err(BackupError::OtherFormat(name.to_string()));
+        };
+        let (cluster, body) = rest.split_first_chunk().ok_or_else(damaged)?;
+
+        let own = self.recipient.iter().map(|recipient| recipient.auth_key);
+        let mut accepted = self
+            .keys
+            .iter()
+            .flat_map(PrivateKeys::accepted)
+            .chain(own)
+            .peekable();
+        let is_trusted = name == Name::Repository
+            || accepted.peek().is_none()
+            || accepted.any(|key| key.accepts(&digest, tag));
+        let is_of_other_cluster = self
+            .cluster
+            .get()
+            .is_some_and(|expected| expected.0 != *cluster);
+        if !is_trusted || is_of_other_cluster {
+            return Err(BackupError::NotAuthentic(name.to_string()));
+        }
+        self.cluster.set(Some(ClusterId(*cluster)));
+        Ok(body)
+    }
+}
+
+fn digest(name: Name, bytes: &[u8]) -> [u8; 32] {
+    Sha256::new()
+        .chain_update(name.to_string())
+        .chain_update([0])
+        .chain_update(bytes)
+        .finalize()
+        .into()
+}
+
+fn checksum(digest: &[u8; 32], tag: &[u8; 32]) -> [u8; 32] {
+    Sha256::new()
+        .chain_update(digest)
+        .chain_update(tag)
+        .finalize()
+        .into()
+}

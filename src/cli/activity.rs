@@ -1,0 +1,89 @@
+//! `troupe activity`: the traffic of the last hour, and the last refused and slow requests of all
+//! nodes.
+
+use super::client::Client;
+use super::each_node::{failure, nodes, short};
+use super::error::CliError;
+use super::report::{Report, or_dash, table};
+use serde_json::json;
+use troupe_admin::model::{
+    MultiResponse, RecentRequest, RecentRequestsResp, TrafficMinute, TrafficResp,
+};
+
+pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
+    let traffic: MultiResponse<TrafficResp> = client.get("GetTraffic", &[nodes(true)]).await?;
+    let recent: MultiResponse<RecentRequestsResp> =
+        client.get("ListRecentRequests", &[nodes(true)]).await?;
+    let hour = traffic.success.iter().map(|(node, traffic)| {
+        let mut sum = TrafficMinute::default();
+        traffic.minutes.iter().for_each(|minute| sum.add(minute));
+        let latency = |fraction| {
+            let us = sum.latency_us(fraction, &traffic.latency_bounds_us);
+            or_dash(us.map(|us| format!("{:.1} ms", us / 1000.0)))
+        };
+        vec![
+            short(node),
+            sum.requests.to_string(),
+            sum.refused.to_string(),
+            latency(0.5),
+            latency(0.99),
+        ]
+    });
+
+    let text = format!(
+        "==== LAST HOUR ====\n{}\n\n==== REFUSED ====\n{}\n\n==== SLOW ====\n{}",
+        table(
+            &["Node", "Requests", "Refused", "Median", "99th percentile"],
+            hour
+        ),
+        requests(&recent, |of_node| &of_node.refused),
+        requests(&recent, |of_node| &of_node.slow),
+    );
+    Ok(
+        Report::new(&json!({ "traffic": traffic, "requests": recent }), text)
+            .failing(failure(&recent.error)),
+    )
+}
+
+fn requests(
+    recent: &MultiResponse<RecentRequestsResp>,
+    list: impl Fn(&RecentRequestsResp) -> &Vec<RecentRequest>,
+) -> String {
+    let of_nodes = recent
+        .success
+        .iter()
+        .flat_map(|(node, of_node)| list(of_node).iter().map(move |r| (node, r)));
+    let mut requests: Vec<_> = of_nodes.collect();
+    requests.sort_by_key(|(_, request)| request.time.parse::<jiff::Timestamp>().ok());
+    if requests.is_empty() {
+        return "None.".to_owned();
+    }
+
+    let row = |(node, request): (&String, &RecentRequest)| {
+        let took = request
+            .milliseconds
+            .map(|ms| format!("{ms} ms, "))
+            .unwrap_or_default();
+        // The detail may quote a client: its control characters must not reach the terminal.
+        let detail = request.detail.replace(char::is_control, " ");
+        vec![
+            request.time.clone(),
+            short(node),
+            request.count.to_string(),
+            request.status.to_string(),
+            request.call.clone(),
+            or_dash(request.bucket.as_ref()),
+            or_dash(request.access_key_id.as_ref()),
+            or_dash(request.prefix.as_ref().map(|prefix| format!("{prefix:?}"))),
+            or_dash(request.request_id.as_ref()),
+            format!("{took}{}: {detail}", request.reason),
+        ]
+    };
+    table(
+        &[
+            "Last", "Node", "Count", "Status", "Call", "Bucket", "Key", "Prefix", "Request",
+            "Reason",
+        ],
+        requests.into_iter().map(row),
+    )
+}

@@ -1,0 +1,56 @@
+//! Progress on standard error: one line that changes in a terminal, and a line every few seconds in
+//! a log.
+
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
+use tokio::time::timeout;
+use troupe_backup::Meter;
+use troupe_config::duration;
+
+const TERMINAL_PERIOD: Duration = Duration::from_millis(250);
+const LOG_PERIOD: Duration = Duration::from_secs(10);
+const CLEAR_LINE: &str = "\r\x1b[K";
+
+pub(super) struct Display {
+    pub(super) meter: Meter,
+    pub(super) is_quiet: bool,
+}
+
+impl Display {
+    pub(super) async fn during<T>(&self, mut work: impl Future<Output = T> + Unpin) -> T {
+        if self.is_quiet {
+            return work.await;
+        }
+        let (period, before, after) = if io::stderr().is_terminal() {
+            (TERMINAL_PERIOD, CLEAR_LINE, "")
+        } else {
+            (LOG_PERIOD, "", "\n")
+        };
+        loop {
+            let outcome = timeout(period, &mut work).await;
+            // A closed standard error must not end the work.
+            let _ = write!(io::stderr(), "{before}");
+            match outcome {
+                Ok(outcome) => return outcome,
+                Err(_) => _ = write!(io::stderr(), "{}{after}", self.line()),
+            }
+        }
+    }
+
+    fn line(&self) -> String {
+        let Some(reading) = self.meter.read() else {
+            return "Waiting for the node and the repository".to_owned();
+        };
+        match reading.left() {
+            Some(left) => {
+                let percent = reading.done.saturating_mul(100) / reading.total.max(1);
+                format!(
+                    "{}: {percent} %, {} left",
+                    reading.step,
+                    duration(left.as_secs() + 1)
+                )
+            }
+            None => reading.step.to_owned(),
+        }
+    }
+}

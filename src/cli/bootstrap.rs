@@ -1,0 +1,107 @@
+//! Sets up a cluster without an operator: the first layout, if the configuration gives the number
+//! of nodes to expect, and then the default bucket and key.
+//!
+//! Every node stages its own role, and staged roles spread to the other nodes. When the expected
+//! number of roles is known, a node that is linked with all of them applies them as the first
+//! layout, because each has to accept it. The nodes take turns by their ids. Only one version can
+//! become the first. A node that joins later, or with an empty disk, receives the layout from the
+//! others, which discards its staged role.
+
+use super::provision::{Defaults, ProvisionError, audit, provision_defaults, role_of_disk};
+use serde_json::json;
+use std::time::{Duration, Instant};
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::NodeId;
+use troupe_config::Config;
+use troupe_control::layout::StagedRole;
+use troupe_control::{Command, Control};
+
+/// The interval between checks of the staged roles, and the delay before a failed step is retried.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How much later each node tries the first layout than the one before it, and how long a link may
+/// be missing before the log names it. Nodes that try at once only delay each other, so the time
+/// need not suit the network.
+const TURN: Duration = Duration::from_secs(2);
+
+/// Returns once the cluster has a layout and its default bucket and key.
+pub(super) async fn bootstrap(config: &Config, control: Control, node: NodeId, defaults: Defaults) {
+    let role = role_of_disk(&config.metadata_dir, &config.bootstrap);
+    let expect = config.bootstrap.expect.map(std::num::NonZero::get);
+    let mut last_error = String::new();
+    let mut complete_since = None;
+    loop {
+        let done = match (control.snapshot().layout.is_assigned(), expect) {
+            (true, _) => provision_defaults(&control, &defaults).await.map(|()| true),
+            (false, Some(expect)) => {
+                offer_role_or_apply_layout(&control, node, expect, &role, &mut complete_since)
+                    .await
+                    .map(|()| false)
+            }
+            // The operator creates the layout.
+            (false, None) => Ok(false),
+        };
+
+        match done {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(error) => {
+                let error = error.to_string();
+                if last_error != error {
+                    log::warn!(
+                        "the cluster bootstrap is not finished and will be retried: {error}"
+                    );
+                    last_error = error;
+                }
+            }
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// One step towards the first layout. `complete_since` is when all offers had arrived.
+async fn offer_role_or_apply_layout(
+    control: &Control,
+    node: NodeId,
+    expect: usize,
+    role: &StagedRole,
+    complete_since: &mut Option<Instant>,
+) -> Result<(), ProvisionError> {
+    let snapshot = control.snapshot();
+    let offered: Vec<NodeId> = snapshot.staged_roles.keys().copied().collect();
+    let Some(rank) = offered.iter().position(|other| *other == node) else {
+        let roles = vec![(node, role.clone())];
+        control
+            .change(Command::StageLayout {
+                roles,
+                parameters: None,
+            })
+            .await?;
+        audit(
+            "UpdateClusterLayout",
+            json!({ "node": node.to_string(), "expectedNodes": expect }),
+        );
+        return Ok(());
+    };
+
+    if offered.len() < expect {
+        return Ok(());
+    }
+
+    let waited = complete_since.get_or_insert_with(monotonic_now).elapsed();
+    let unlinked = offered
+        .iter()
+        .filter(|other| **other != node && !control.is_linked(**other));
+    let unlinked: Vec<String> = unlinked.map(|other| format!("node {other}")).collect();
+    if !unlinked.is_empty() && waited >= TURN {
+        return Err(ProvisionError::Unlinked(unlinked.join(", ")));
+    }
+    if unlinked.is_empty() && waited >= TURN * rank as u32 {
+        control.change(Command::ApplyLayout { version: 1 }).await?;
+        audit(
+            "ApplyClusterLayout",
+            json!({ "version": 1, "nodes": offered.len() }),
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,195 @@
+//! `troupe key delegate` derives temporary credentials from a key's secret, and `troupe key revoke`
+//! ends them.
+
+use super::client::Client;
+use super::error::CliError;
+use super::expiration::time_from_now;
+use super::key::with_secret;
+use super::limit_args::LimitArgs;
+use super::report::Report;
+use super::search::{find_bucket, find_key};
+use clap::builder::NonEmptyStringValueParser;
+use clap::{ArgGroup, Args};
+use jiff::Timestamp;
+use serde_json::json;
+use troupe_admin::model::{GetKeyInfoResponse, KeyInfoBucketResponse, RevokeCredentialsRequest};
+use troupe_base::clock::wall_now;
+use troupe_gateway::http::delegation::Policy;
+use troupe_gateway::http::sigv4::session_secret;
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("scope").required(true))]
+pub(super) struct ScopeArgs {
+    /// The parent key: an id, a name, or the beginning of an id
+    key: String,
+    /// The bucket; not needed if the key has permissions on only one
+    #[arg(long)]
+    bucket: Option<String>,
+    /// The prefix of the partition keys to which the credentials are restricted
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), group = "scope")]
+    prefix: Option<String>,
+    /// Instead of --prefix: only credentials without a prefix, which reach all partitions that the
+    /// key may use
+    #[arg(long, group = "scope")]
+    all_partitions: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DelegateArgs {
+    #[command(flatten)]
+    scope: ScopeArgs,
+    /// The time until the credentials expire, such as 1h or 15m
+    #[arg(long, value_name = "TIME", value_parser = time_from_now)]
+    expires_in: Timestamp,
+    /// Allow reading. This is the default, unless --write is given
+    #[arg(long)]
+    read: bool,
+    /// Allow writing; add --read to allow both
+    #[arg(long)]
+    write: bool,
+    #[command(flatten)]
+    limits: LimitArgs,
+}
+
+/// The text form sets the variables that clients read. The short form is `id:secret:token`.
+pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliError> {
+    let key = with_secret(client, &args.scope.key).await?;
+    let id = &key.access_key_id;
+    let cannot = |reason| CliError::CannotDelegate {
+        key: id.clone(),
+        reason,
+    };
+
+    let usable: Vec<_> = key
+        .buckets
+        .iter()
+        .filter(|bucket| bucket.permissions.read || bucket.permissions.write)
+        .collect();
+    let bucket = match (&args.scope.bucket, usable.as_slice()) {
+        (Some(name), _) => {
+            let id = find_bucket(client, name).await?.id;
+            usable
+                .iter()
+                .find(|bucket| bucket.id == id)
+                .ok_or_else(|| cannot("it may not use this bucket"))?
+        }
+        (None, []) => return Err(cannot("it may use no bucket")),
+        (None, [only]) => only,
+        (None, all) => {
+            return Err(CliError::WhichBucket {
+                key: id.clone(),
+                count: all.len(),
+            });
+        }
+    };
+    if key.expired {
+        return Err(cannot("it has expired"));
+    }
+
+    let policy = policy(&args, bucket).map_err(cannot)?;
+    let token = policy.session_token();
+    Policy::parse(&token).map_err(|_| cannot("the prefix is too long"))?;
+    let parent_secret = key
+        .secret_access_key
+        .as_deref()
+        .ok_or_else(|| cannot("the node did not show its secret"))?;
+    let secret = session_secret(parent_secret, &token);
+
+    let expiration = format!("{:.0}", args.expires_in);
+    let text = format!(
+        "# Valid until {expiration}\nunset K2V_URL\nexport AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}\n\
+         export AWS_SESSION_TOKEN={token}"
+    );
+    let answer = json!({
+        "accessKeyId": id, "secretAccessKey": secret, "sessionToken": token, "expiration": expiration, "policy": policy,
+    });
+    Ok(Report::new(&answer, text).short(format!("{id}:{secret}:{token}")))
+}
+
+pub(super) async fn revoke(client: &Client, args: ScopeArgs) -> Result<Report, CliError> {
+    let ScopeArgs {
+        key,
+        bucket,
+        prefix,
+        all_partitions,
+    } = args;
+    let GetKeyInfoResponse {
+        access_key_id,
+        buckets,
+        ..
+    } = find_key(client, &key).await?;
+    let bucket_id = match (bucket, buckets.as_slice()) {
+        (Some(name), _) => find_bucket(client, &name).await?.id,
+        (None, [only]) => only.id.clone(),
+        (None, all) => {
+            return Err(CliError::WhichBucket {
+                key: access_key_id,
+                count: all.len(),
+            });
+        }
+    };
+
+    let text = revoked_text(&access_key_id, prefix.as_deref());
+    let request = RevokeCredentialsRequest {
+        access_key_id,
+        bucket_id,
+        prefix,
+        all_partitions,
+    };
+    client
+        .post::<()>("RevokeCredentials", &[], &request)
+        .await?;
+    Ok(Report::done(text))
+}
+
+/// The cluster does not know which credentials exist, so it cannot refuse a mistyped prefix.
+fn revoked_text(key: &str, prefix: Option<&str>) -> String {
+    let Some(prefix) = prefix else {
+        return format!(
+            "Only the temporary credentials without a prefix are revoked. New ones will work.\n\
+             Users with a prefix keep their access. To lock out everybody, disable the key with \
+             `troupe key set {key} --expires-in 1s`, and give the backend a new one."
+        );
+    };
+    let mut text = format!(
+        "The temporary credentials for exactly {prefix:?} are revoked. New ones will work."
+    );
+    if prefix.ends_with(char::is_alphanumeric) {
+        text += "\nThis prefix does not end with a separator. Credentials for a longer one stay valid: \
+                 `troupe top` shows the prefixes in use.";
+    }
+    text
+}
+
+/// Refuses a policy under which every request would be denied. The bucket is named by its id, which
+/// cannot come to mean another bucket.
+fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy, &'static str> {
+    let asked = args.scope.prefix.as_deref().unwrap_or_default();
+    let overlaps = |granted: Option<&str>| {
+        granted.is_none_or(|granted| granted.starts_with(asked) || asked.starts_with(granted))
+    };
+    let may_read = bucket.permissions.read && overlaps(bucket.read_prefix.as_deref());
+    let may_write = bucket.permissions.write && overlaps(bucket.write_prefix.as_deref());
+    let read = args.read || !args.write;
+    let write = args.write;
+    if (read && !may_read) || (write && !may_write) {
+        return Err("it lacks the permission for this part of the bucket");
+    }
+
+    let expires = u64::try_from(args.expires_in.as_second()).unwrap_or(0);
+    let prefix = args.scope.prefix.clone();
+    let all_partitions = args.scope.all_partitions;
+    let limits = args.limits.changes().unwrap_or_default();
+    Ok(Policy {
+        expires,
+        bucket: bucket.id.clone(),
+        prefix,
+        all_partitions,
+        read,
+        write,
+        issued: Some(wall_now().0),
+        requests_per_second: limits.requests_per_second.flatten(),
+        bytes_per_second: limits.bytes_per_second.flatten(),
+        stored_bytes: limits.stored_bytes.flatten(),
+    })
+}

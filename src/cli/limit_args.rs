@@ -1,0 +1,39 @@
+//! The options that limit an access key or temporary credentials.
+
+use super::bucket::{Bound, bound};
+use clap::Args;
+use std::num::NonZeroU64;
+use troupe_admin::model::ApiKeyLimitChanges;
+use troupe_config::Bytes;
+
+#[derive(Debug, Args)]
+pub(super) struct LimitArgs {
+    /// The limit on requests a second, at each node, or `none`
+    #[arg(long, value_name = "COUNT", value_parser = bound::<NonZeroU64>)]
+    requests_per_second: Option<Bound<NonZeroU64>>,
+    /// The limit on bytes a second in requests and answers, at each node, such as 1MiB, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    bytes_per_second: Option<Bound<NonZeroU64>>,
+    /// The limit on bytes that are stored where it may write, such as 10GiB, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    stored_bytes: Option<Bound<NonZeroU64>>,
+}
+
+impl LimitArgs {
+    /// `None` if no option is given.
+    pub(super) fn changes(&self) -> Option<ApiKeyLimitChanges> {
+        let changes = ApiKeyLimitChanges {
+            requests_per_second: self.requests_per_second.map(|max| max.0),
+            bytes_per_second: self.bytes_per_second.map(|max| max.0),
+            stored_bytes: self.stored_bytes.map(|max| max.0),
+        };
+        (changes != ApiKeyLimitChanges::default()).then_some(changes)
+    }
+}
+
+fn size(text: &str) -> Result<Bound<NonZeroU64>, String> {
+    let Bound(size) = bound::<Bytes>(text).map_err(|error| error.to_string())?;
+    let positive =
+        |Bytes(bytes)| NonZeroU64::new(bytes).ok_or("a limit is above 0: `none` removes it");
+    Ok(Bound(size.map(positive).transpose()?))
+}
