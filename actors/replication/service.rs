@@ -27,7 +27,7 @@ use troupe_shard::{
     WriteError,
 };
 use troupe_store::range::KeyRange;
-use troupe_transactions::{Transactions, settle};
+use troupe_transactions::{Forwarder, Transactions, settle};
 use troupe_transport::{NotSent, PeerService, Refusal, Subsystem};
 
 /// The outcome of a withdrawn request, which may have been proposed already.
@@ -83,6 +83,10 @@ impl PeerService for ReplicaService {
                 }
             }
             Ok(Message::Withdraw { call }) => self.inner.router.calls().withdraw(from, call),
+            Ok(Message::EarlyOutcomes { proposal, outcomes }) => {
+                let calls = &self.inner.transactions.forwarded;
+                calls.receive(from, proposal, outcomes);
+            }
             Ok(Message::Revoked(revocation)) => self.inner.revocations.learn(*revocation),
             Ok(message) => log::debug!("{from} sent a request as a one-way message: {message:?}"),
             Err(error) => log::debug!("cannot decode a one-way message from {from}: {error}"),
@@ -134,7 +138,8 @@ impl Inner {
                 relay_to,
                 transaction,
             } => {
-                self.transact(from, version, call, waits_for_disk, relay_to, transaction)
+                let sender = Forwarder { node: from, call };
+                self.transact(sender, version, waits_for_disk, relay_to, transaction)
                     .await
             }
             Message::Register {
@@ -190,6 +195,7 @@ impl Inner {
 
             // These are one-way messages.
             Message::Withdraw { .. }
+            | Message::EarlyOutcomes { .. }
             | Message::Revoked(_)
             | Message::Unsubscribe { .. }
             | Message::Signal { .. } => Err(Refusal::NotServed),
@@ -199,22 +205,22 @@ impl Inner {
     /// Decides a transaction as its leader, or passes it on to `relay_to`.
     async fn transact(
         &self,
-        from: NodeId,
+        sender: Forwarder,
         version: u64,
-        call: u64,
         waits_for_disk: bool,
         relay_to: Option<NodeId>,
         transaction: WireTransaction<'_>,
     ) -> Result<Vec<u8>, Refusal> {
+        let Forwarder { node: from, call } = sender;
         let transaction = Arc::new(transaction.open().map_err(|error| malformed(from, error))?);
         let layout = self.router.layout();
         if layout.version().number < version {
             return Err(Refusal::NotServed);
         }
 
-        let decided = self
-            .transactions
-            .serve(&layout, &transaction, waits_for_disk, relay_to);
+        let decided =
+            self.transactions
+                .serve(&layout, &transaction, waits_for_disk, sender, relay_to);
         let outcome = self
             .router
             .calls()

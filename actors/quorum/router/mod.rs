@@ -43,6 +43,7 @@ impl Router {
     pub fn new(node: NodeId, shards: Shards, peers: Peers, layouts: CurrentLayout) -> Router {
         let runtime = Handle::current();
         let subscriptions = RemoteSubscriptions::new(Arc::clone(&peers), runtime.clone());
+        let calls = Calls::new(shards.random());
         Router {
             node,
             shards,
@@ -51,7 +52,7 @@ impl Router {
             subscriptions,
             runtime,
             counts: Mutex::default(),
-            calls: Calls::default(),
+            calls,
         }
     }
 

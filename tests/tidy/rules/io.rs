@@ -42,6 +42,10 @@ const ADDITIONS: &[(&str, &str)] = &[
         "what the shells of a thread's shards send together",
     ),
     (
+        "actors/anti_entropy/pace.rs",
+        "the rests between the actor's reads and merges",
+    ),
+    (
         "actors/garbage_collection/expiries/mod.rs",
         "the tasks that delete expired values, on the thread that it is given",
     ),

@@ -8,7 +8,7 @@ import shutil
 import socket
 import threading
 import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import proxy
@@ -54,6 +54,20 @@ class Store(Cluster):
         self.nodes[index].wait()
         self.nodes[index] = self.start_node(index)
         self.await_success(lambda: self.command(index, "healthcheck"))
+
+    @contextmanager
+    def lasting_cursors(self):
+        """Otherwise a cursor expires before its copy rests, and each new shared watch can wake that copy again."""
+
+        def restart_with(variables: dict) -> None:
+            self.variables = variables
+            for index in range(len(self.nodes)):
+                self.restart(index)
+
+        usual = self.variables
+        restart_with({})
+        yield
+        restart_with(usual)
 
     def serves(self) -> bool:
         return all(self.command(index, "healthcheck") for index in range(len(self.nodes)))
@@ -106,6 +120,8 @@ class Link:
 
     def __init__(self, user: User) -> None:
         self.is_up = True
+        self.is_silent = False
+        """Whether it holds all requests and events, and breaks no connection."""
         self.odds = 0.0
         """That a request meets a random fault, and that it is overtaken by the late ones."""
         self.random = random.Random(0)
@@ -135,6 +151,10 @@ class Link:
                 with suppress(OSError):
                     server.streams.pop().shutdown(socket.SHUT_RDWR)
 
+    def await_sound(self) -> None:
+        while self.is_silent:
+            time.sleep(0.1)
+
     def release(self) -> None:
         with self.lock:
             late, self.late = self.late, []
@@ -161,6 +181,7 @@ class LinkProxy(proxy.FaultyProxy):
 
     def fault(self) -> str:
         link, self.chosen = self.server.link, "pass"
+        link.await_sound()
         if not link.is_up:
             return "reset"
         if self.command != "OPTIONS":
@@ -205,6 +226,7 @@ class LinkProxy(proxy.FaultyProxy):
     def stream(self, response: http.client.HTTPResponse) -> None:
         def read() -> bytes:
             chunk = read_chunk()
+            self.server.link.await_sound()
             self.server.link.events += chunk
             return chunk if self.server.link.is_up else b""
 
