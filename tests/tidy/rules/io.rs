@@ -19,7 +19,11 @@ const ADDITIONS: &[(&str, &str)] = &[
     ),
     (
         "actors/store/integrity/lost_files.rs",
-        "reads a data file before LMDB maps it, and the witness",
+        "reads a data file before LMDB maps it",
+    ),
+    (
+        "actors/store/integrity/witness.rs",
+        "the file that proves a clean close",
     ),
     (
         "actors/store/journalled/folders.rs",
