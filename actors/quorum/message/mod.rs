@@ -29,7 +29,7 @@ pub use selection::{WireQuery, WireRange, WireSelection};
 pub use wire_transaction::WireTransaction;
 pub use write::{WireWrite, WriteAnswer, Written};
 
-use self::transaction::OutcomePool;
+use self::transaction::{OutcomePool, RequestOutcome};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey, WriterId};
@@ -40,7 +40,7 @@ use troupe_base::limits::{
 use troupe_control::Revocation;
 use troupe_control::layout::ShardSet;
 use troupe_shard::{
-    LogPosition, Quota, Register, RegisterReply, RegisterRequest, Watched, WriteError,
+    LogPosition, ProposalId, Quota, Register, RegisterReply, RegisterRequest, Watched, WriteError,
 };
 
 /// A request about replicated data.
@@ -156,7 +156,7 @@ pub enum Message<'a> {
     Transact {
         /// The newest layout version that the sender knows.
         version: u64,
-        /// Names the request in [`Message::Withdraw`].
+        /// Names the request in [`Message::Withdraw`] and [`Message::EarlyOutcomes`].
         call: u64,
         /// Whether a leader whose disk has stalled is to wait for it, because no other replica can
         /// lead.
@@ -227,6 +227,13 @@ pub enum Message<'a> {
     OutcomeBytes { pool: OutcomePool },
     /// One-way: a revocation that a write quorum has stored.
     Revoked(Box<Revocation>),
+    /// One-way: the leader has stored a chosen proposal, which is finished once the receiver has
+    /// stored it too.
+    EarlyOutcomes {
+        proposal: ProposalId,
+        /// The receiver's calls of [`Message::Transact`] that it decides, and their answers.
+        outcomes: Vec<(u64, RequestOutcome)>,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -346,6 +353,7 @@ impl<'a> Message<'a> {
             | Message::HoldBatches { .. }
             | Message::RangeTotals { .. }
             | Message::OutcomeBytes { .. }
+            | Message::EarlyOutcomes { .. }
             | Message::Changes { .. } => None,
         }
     }
@@ -419,6 +427,7 @@ impl<'a> Message<'a> {
             | Message::BucketTotals { .. }
             | Message::OutcomeBytes { .. }
             | Message::HoldBatches { .. }
+            | Message::EarlyOutcomes { .. }
             | Message::Signal { .. } => Ok(()),
         }
     }

@@ -9,13 +9,12 @@ use std::time::Duration;
 use tokio::sync::{RwLock, oneshot};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::DRAIN_TIMEOUT_S;
-use troupe_base::lock;
+use troupe_base::{lock, mutation};
 use troupe_transport::{Peers, Refusal, Subsystem};
 
 /// The calls of one node, in both directions.
-#[derive(Default)]
 pub struct Calls {
-    made: AtomicU64,
+    next_number: AtomicU64,
     /// The calls that are being served. Dropping a sender withdraws its call.
     served: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<()>>>,
     /// Each served call holds it for reading. A node that stops takes it for writing, for good.
@@ -34,12 +33,23 @@ pub struct OutgoingCall<'p> {
 struct ServedCall<'c>(&'c Calls, (NodeId, u64));
 
 impl Calls {
+    /// `first_number` must be random: a peer may still send the early outcome of a call that this
+    /// node made before its restart.
+    pub(super) fn new(first_number: u64) -> Calls {
+        mutation!(CallsNumberedFromZero => let first_number = 0);
+        Calls {
+            next_number: AtomicU64::new(first_number),
+            served: Mutex::default(),
+            admission: RwLock::default(),
+        }
+    }
+
     /// Numbers a call to the node `to`.
     pub fn begin<'p>(&self, peers: &'p Peers, to: NodeId) -> OutgoingCall<'p> {
         OutgoingCall {
             peers,
             to: Some(to),
-            number: self.made.fetch_add(1, Ordering::Relaxed),
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
         }
     }
 
