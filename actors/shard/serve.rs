@@ -1,6 +1,7 @@
 //! The receiving side of a merge.
 
-use super::message::{self, MergeAnswer, MergeRequest, MergedProposal};
+use super::message::{MergeAnswer, MergeRequest, MergedProposal};
+use super::short_clock;
 use super::{Register, Shards, States, WriteError};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -37,6 +38,7 @@ impl PeerService for MergeServer {
                 .map(|merge| (merge.shard, merge.proposal))
                 .collect();
 
+            // `refusals` has an entry for each merge: `None` if it goes to its shard.
             let mut taken = Vec::new();
             let mut refusals = Vec::new();
             for merge in merges {
@@ -45,17 +47,21 @@ impl PeerService for MergeServer {
                     true => restored(&shards, merge),
                     false => Err(MergeAnswer::Refused(WriteError::NotHere)),
                 };
-                refusals.push(states.map(|states| taken.push((shard, states))).err());
+                match states {
+                    Ok(states) => {
+                        taken.push((shard, states));
+                        refusals.push(None);
+                    }
+                    Err(refusal) => refusals.push(Some(refusal)),
+                }
             }
-            let mut outcomes =
-                shards
-                    .merge_all(taken)
-                    .await
-                    .into_iter()
-                    .map(|outcome| match outcome {
-                        Ok(()) => MergeAnswer::Stored,
-                        Err(error) => MergeAnswer::Refused(error),
-                    });
+
+            // The shards' outcomes fill those gaps, so the answers have the order of the merges.
+            let outcomes = shards.merge_all(taken).await;
+            let mut outcomes = outcomes.into_iter().map(|outcome| match outcome {
+                Ok(()) => MergeAnswer::Stored,
+                Err(error) => MergeAnswer::Refused(error),
+            });
             let answers: Vec<_> = refusals
                 .into_iter()
                 .filter_map(|refusal| refusal.or_else(|| outcomes.next()))
@@ -90,6 +96,7 @@ fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer>
         omitted,
         proposal,
     } = merge;
+
     if let Some(MergedProposal {
         id,
         is_omitted: true,
@@ -103,11 +110,12 @@ fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer>
         states.items = states.replace_values_of(&proposed, |value| value);
         states.outcomes = proposed.outcomes.clone();
     }
+
     let Some(omitted) = omitted else {
         return Ok(states);
     };
     let own = shards.clock(shard);
     let clock =
-        message::restore(&states.clock, omitted, &own).ok_or(MergeAnswer::OtherClock(own))?;
+        short_clock::restore(&states.clock, omitted, &own).ok_or(MergeAnswer::OtherClock(own))?;
     Ok(States { clock, ..states })
 }

@@ -263,7 +263,7 @@ impl Plan {
             condition: scenario.draw_condition(nodes, random),
             workloads: some_of(scenario.workloads().to_vec(), 2, random),
             tombstone_delay_ms: *random.pick(&[10_000, TOMBSTONE_DELAY_MS_DEFAULT]),
-            maintains_all_shards: random.percent(2),
+            maintains_all_shards: options.maintains_all_shards,
             episodes: Vec::new(),
         };
         if let Some(workload) = options.workload {
@@ -340,6 +340,11 @@ impl Plan {
             Scenario::Days => (
                 last.end + random.between(500, 6000),
                 random.between(50, 8000),
+            ),
+            // Both links have to fail, and to return.
+            Scenario::Takeovers if event == Event::WrongMtu => (
+                last.end + random.between(2000, 4000),
+                random.between(7000, 20_000),
             ),
             Scenario::Takeovers => (
                 last.end + random.between(2000, 4000),

@@ -5,6 +5,7 @@ use crate::machine::{Machine, Pause};
 use crate::network::Route;
 use crate::plan::{Episode, Event, Scenario};
 use crate::run::{Phase, Promise, Run};
+use crate::takeover::Takeover;
 use crate::{clients, operator, rest, trace};
 use std::ops::Range;
 use std::rc::Rc;
@@ -30,17 +31,11 @@ const SETTLED_MS: u64 = 10_000;
 /// How long anti-entropy may take to refill a disk, to move shards, or to make replicas equal.
 const REPAIR_MS_MAX: u64 = 10 * MINUTE_MS;
 
-/// Five undisturbed transactions on the slowest links and disks of [`Scenario::Takeovers`].
-const FIVE_TRANSACTIONS_MS: u64 = 5 * 300;
-
-const TAKEOVER_MS_MAX: u64 = 5000 + FIVE_TRANSACTIONS_MS;
-
 pub(crate) struct World {
     run: Rc<Run>,
     machines: Vec<Machine>,
     backups: Vec<Disk>,
-    /// Since when the only fault has lasted, and the machines whose clients it may stop.
-    takeover: Option<(u64, Range<usize>)>,
+    takeover: Option<Takeover>,
     /// The time that has passed in turns, and so without nights.
     pub(crate) simulated_ms: u64,
 }
@@ -172,13 +167,7 @@ impl World {
         let run = Rc::clone(&self.run);
         run.note(format_args!("begins: {episode:?}"));
         if run.plan.scenario == Scenario::Takeovers {
-            // Both ends of one cut link still reach a majority.
-            let victims = if episode.event == Event::LinkDropout {
-                0..0
-            } else {
-                episode.machines.clone()
-            };
-            self.takeover = Some((run.now_ms(), victims));
+            self.takeover = Some(Takeover::begin(&run, episode));
         }
         if matches!(
             episode.event,
@@ -347,7 +336,9 @@ impl World {
                 return Some(());
             }
             self.give_turns();
-            self.check_takeover();
+            if let Some(takeover) = &mut self.takeover {
+                takeover.check(&self.run);
+            }
             if let Some(panic) = trace::take_panic() {
                 self.run.fail(Promise::NothingPanics, panic);
             }
@@ -370,22 +361,5 @@ impl World {
         }
         self.run.advance(turn_ms);
         self.simulated_ms += turn_ms;
-    }
-
-    fn check_takeover(&self) {
-        let Some((began_ms, victims)) = &self.takeover else {
-            return;
-        };
-        for (machine, since_ms) in self.run.oracles.bank.borrow().waiting() {
-            // After the takeover, a sound leader serves at the usual pace.
-            let due_ms = (began_ms + TAKEOVER_MS_MAX).max(since_ms + FIVE_TRANSACTIONS_MS);
-            if self.run.now_ms() > due_ms && !victims.contains(&machine) {
-                let waited_ms = self.run.now_ms() - since_ms;
-                self.run.fail(
-                    Promise::TakeoversAreQuick,
-                    format_args!("a client of node {machine} has waited for {waited_ms} ms"),
-                );
-            }
-        }
     }
 }

@@ -143,7 +143,15 @@ fn calls_of(workload: Workload) -> &'static [&'static [Call]] {
         ]],
         Workload::Transfers => &[&[Transfer(0), Transfer(0), Transfer(1)]],
         Workload::Jobs => &[&[Enqueue, Work, ListJobs, Claim]],
-        Workload::Access => &[&[Authenticate, Authenticate, SignOut, ChangeKey]],
+        Workload::Access => &[&[
+            Authenticate,
+            Authenticate,
+            Authenticate,
+            Authenticate,
+            SignOut,
+            SignOut,
+            ChangeKey,
+        ]],
     }
 }
 
