@@ -4,6 +4,7 @@
 //! [`Replicas`] serves the requests of this node, and [`ReplicaService`] those of other nodes.
 //! [`quota`] reserves room for writes, by the counts of `totals`.
 
+mod peer_reads;
 pub mod quota;
 mod replicas;
 mod revocation_cache;
@@ -13,6 +14,7 @@ mod totals;
 
 pub use replicas::{ReplaceRowError, Replicas};
 pub use revocation_cache::UserRevocations;
+pub use revocations::item_of as item_of_revocations;
 pub use service::ReplicaService;
 pub use totals::{CollectedTotals, RangeTotals};
 pub use troupe_transactions::Fitness;

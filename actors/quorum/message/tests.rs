@@ -1,8 +1,11 @@
-use super::transaction::ItemAction;
+use super::transaction::{
+    Idempotency, ItemAction, ItemOperation, TakeKind, TakeQuery, Transaction, TransactionBody,
+};
 use super::{decode, encode, *};
 use crate::page::Selection;
 use proptest::prelude::*;
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
+use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_causality::{Context, Dot, ETag, Item, Value};
 use troupe_shard::{Condition, ItemWrite, Receipt};
 use troupe_store::outcomes::TransactionId;
@@ -58,6 +61,14 @@ fn the_bytes_of_requests_never_change() {
         outcomes,
     };
     check(&Message::Withdraw { call: 9 }, "0f09");
+    let early = Message::EarlyOutcomes {
+        proposal: ProposalId {
+            time: 7,
+            ..ProposalId::default()
+        },
+        outcomes: vec![(9, Ok(Vec::new()))],
+    };
+    check(&early, "1600000701090000");
     let totals = Message::BucketTotals {
         buckets: vec![BucketId([7; 32])],
         shards: Box::default(),

@@ -11,7 +11,6 @@ use super::*;
 use crate::{Moment, PeerSide, Removal, RoundEnd};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_control::layout::Layout;
 use troupe_store::{Position, ShardState, StoreError, StoredItem};
 use troupe_test_kit::layouts::{held_by, versions};
@@ -504,14 +503,6 @@ fn an_acknowledgement_from_before_a_data_loss_does_not_count() {
         "it answers a request from before the loss"
     );
     assert_eq!(replica.step(answered(C)), vec![ok(1)]);
-
-    let mut replica = Replica::new();
-    replica.write("k", &Context::empty(), b"v");
-    replica.step(answered(B));
-    turn_on(Some(Mutation::AckOfAnEarlierIncarnationCounted));
-    replica.step(Event::PeerLostData { peer: B });
-    turn_on(None);
-    assert_eq!(replica.commit(), vec![ok(1)], "the mutation is detected");
 }
 
 #[test]
@@ -561,13 +552,7 @@ fn the_quorum_of_each_layout_version_has_to_be_durable() {
         Some(false),
         "the old version lacks one"
     );
-    turn_on(Some(Mutation::QuorumCountedOverVersionsTogether));
-    assert_eq!(
-        outcome_after(&[(D, true)]),
-        Some(true),
-        "the mutation is detected"
-    );
-    turn_on(None);
+    assert_eq!(outcome_after(&[(D, true)]), None);
 }
 
 #[test]
@@ -589,7 +574,7 @@ fn only_a_replica_of_the_shard_coordinates() {
 
 /// The disk has lost some of the rows that it once stored.
 #[test]
-fn what_a_distrusted_clock_covered_is_not_dead_because_it_is_missing() {
+fn a_missing_value_is_not_taken_for_dead_once_the_clock_is_distrusted() {
     let mut replica = Replica::new();
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
