@@ -80,6 +80,11 @@ pub(crate) fn decorate(rules: &[CorsRule], origin: &str, method: &str, response:
     }
 }
 
+/// Lets the scripts of any site see the response.
+pub(crate) fn open_to_all(response: &mut HeaderMap) {
+    push(response, ACCESS_CONTROL_ALLOW_ORIGIN, "*");
+}
+
 fn push_common(headers: &mut HeaderMap, rule: &CorsRule, origin: &str) {
     let is_for_all = rule.allowed_origins.iter().any(|allowed| allowed == "*");
     push(

@@ -556,6 +556,12 @@ impl Gateway {
         origin: &str,
         response: &mut HttpResponse,
     ) {
+        // By this answer, which has no body, a page tells a missing rule from a proxy's error page.
+        if request.method() == Method::HEAD && request.uri().path() == "/" {
+            cors::open_to_all(response.headers_mut());
+            return;
+        }
+
         let control = self.service.control.snapshot();
         let Ok(target) = Target::parse(request.uri().path()) else {
             return;

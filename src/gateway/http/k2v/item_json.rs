@@ -3,8 +3,9 @@
 use super::expiry::push_expiries;
 use super::item_version::push_etag;
 use crate::http::json::{push_base64, push_list, push_string};
+use std::ptr;
 use troupe_base::ids::PartitionHash;
-use troupe_causality::{Item, TokenKey, Value};
+use troupe_causality::{Context, Item, TokenKey, Value};
 
 /// Appends `["<base64>"|null,…]`: every distinct value once.
 pub(crate) fn push_values(out: &mut Vec<u8>, item: &Item<'_>) {
@@ -58,6 +59,30 @@ pub(crate) fn push_item(
     out.push(b'}');
 }
 
+/// Appends `,"cts":[…]` if the item has siblings: for each entry of `v`, a token that covers one
+/// write of that value, and nothing else.
+pub(super) fn push_value_tokens(
+    out: &mut Vec<u8>,
+    partition: PartitionHash,
+    sort_key: &str,
+    item: &Item<'_>,
+    tokens: &TokenKey,
+) {
+    if item.sibling_count() <= 1 {
+        return;
+    }
+
+    out.extend_from_slice(br#","cts":"#);
+    push_list(out, item.values(), |out, value| {
+        let (dot, _) = item
+            .siblings()
+            .find(|(_, sibling)| ptr::eq(*sibling, value))
+            .expect("each value is that of a sibling");
+        let token = tokens.seal_token(partition, sort_key, &Context::only(dot));
+        push_string(out, &token);
+    });
+}
+
 fn push_value(out: &mut Vec<u8>, value: &Value<'_>) {
     match value.bytes() {
         None => out.extend_from_slice(b"null"),
@@ -69,7 +94,7 @@ fn push_value(out: &mut Vec<u8>, value: &Value<'_>) {
 mod tests {
     use super::*;
     use troupe_base::ids::WriterId;
-    use troupe_causality::{Context, Dot};
+    use troupe_causality::Dot;
 
     fn item(values: &[Option<&'static str>]) -> Item<'static> {
         let mut item = Item::empty();

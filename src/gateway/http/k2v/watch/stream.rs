@@ -8,7 +8,7 @@ use crate::budget::Share;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_base64, push_optional, push_string};
-use crate::http::k2v::item_json::{ItemFields, push_item};
+use crate::http::k2v::item_json::{ItemFields, push_item, push_value_tokens};
 use crate::http::k2v::pages::{PageEnd, Pages, next_page};
 use crate::http::k2v::rules::check_serving;
 use crate::http::k2v::service::{Admitted, Service};
@@ -250,6 +250,7 @@ pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens:
         FeedEvent::Item(partition, sort_key, item) => {
             out.extend_from_slice(b"event: item\ndata: {\"pk\":");
             push_string(out, partition.key.as_str());
+            push_value_tokens(out, partition.hash, sort_key, item, tokens);
             let brace = out.len();
             push_item(
                 out,
