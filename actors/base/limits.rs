@@ -73,6 +73,10 @@ pub const WATERMARK_STEP_MS: u64 = 60_000;
 /// with the whole range, once.
 pub const WRITER_HISTORY_MAX: usize = 4096;
 
+/// Timelines of other stores that a node vouches for: about one for each of their starts. A
+/// follower whose stamp relies on older ones is told `lost`, which keeps its data.
+pub const HISTORY_ENTRIES_MAX: usize = 4096;
+
 /// Changes that a shard keeps in memory so that a poll of a range need not read the range again. A
 /// poll that lags further behind reads the range from disk. About 100 bytes each with keys of usual
 /// length: 26 MB if every shard is full of them.

@@ -117,10 +117,12 @@ mutations! {
     MarkerOfReplicasNotRead,
     /// A range poll returns changes that too few replicas hold, without completing the read repair.
     ChangesReturnedBeforeTheRepair,
-    /// A seen marker beyond the watermark of a restored store is lowered to it.
-    MarkerAheadLowered,
-    /// A seen marker that was issued before a restore is accepted if it is within the watermark.
-    MarkerFromBeforeRestoreAccepted,
+    /// A node that starts on a copy of its folder tells followers of a loss.
+    CopyTakenForLoss,
+    /// A replica becomes complete without the histories of its peers.
+    HistoryNotAdopted,
+    /// A watch sends items that the client's stamp does not cover yet.
+    ItemsSentBeforeTheirStamp,
     /// A follower of a quiet partition gets no new seen marker.
     QuietMarkerNotRenewed,
     /// The key of a collected tombstone expires the marker of a pruning watch, again and again.

@@ -19,6 +19,7 @@ mod expiry;
 mod item;
 mod marker;
 mod seal;
+mod stamp;
 mod state_hash;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ pub use expiry::Expiry;
 pub use item::{Branch, Item, Sibling, Value};
 pub use marker::{MarkerError, SeenMarker};
 pub use seal::TokenKey;
+pub use stamp::{NodeTag, Stamp, StoreChange, Timeline};
 pub use state_hash::{ETag, MalformedETag};
 pub use token::{SeenItem, TokenError};
 

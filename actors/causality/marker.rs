@@ -1,6 +1,7 @@
 //! Seen markers: a range poller's position in a shard's history.
 
 use super::seal::{Binding, SealError, SealPurpose, TokenKey};
+use super::stamp::{STAMPED, Stamp};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::MARKER_BYTES_MAX;
@@ -15,7 +16,7 @@ use troupe_base::limits::MARKER_BYTES_MAX;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenMarker {
     /// The pairs, in any order. Two of them may hold the time of issue and a flag instead of a
-    /// position.
+    /// position. The pairs of a [`Stamp`] may follow.
     pub seen: Vec<(WriterId, u64)>,
 }
 
@@ -29,8 +30,13 @@ impl SeenMarker {
     /// The same positions, with the time at which the read that found them began.
     #[must_use]
     pub fn issued_at(&self, time: WallMs) -> SeenMarker {
+        let stamp = self.seen[self.stamp_start()..].iter().copied();
         SeenMarker {
-            seen: self.positions().chain([(ISSUED, time.0)]).collect(),
+            seen: self
+                .positions()
+                .chain([(ISSUED, time.0)])
+                .chain(stamp)
+                .collect(),
         }
     }
 
@@ -48,7 +54,7 @@ impl SeenMarker {
     #[must_use]
     pub fn lasting(&self) -> SeenMarker {
         SeenMarker {
-            seen: self.seen.iter().copied().chain([(LASTING, 0)]).collect(),
+            seen: [&[(LASTING, 0)], &self.seen[..]].concat(),
         }
     }
 
@@ -75,10 +81,29 @@ impl SeenMarker {
 
     /// The pairs of replicas.
     pub fn positions(&self) -> impl Iterator<Item = (WriterId, u64)> {
-        self.seen
+        self.seen[..self.stamp_start()]
             .iter()
             .copied()
             .filter(|(writer, _)| ![ISSUED, LASTING].contains(writer))
+    }
+
+    /// The same marker with this stamp, as a client of PollRange holds it.
+    #[must_use]
+    pub fn stamped(&self, stamp: &Stamp) -> SeenMarker {
+        SeenMarker {
+            seen: [&self.seen[..self.stamp_start()], &stamp.to_pairs()].concat(),
+        }
+    }
+
+    /// Removes the stamp, if the marker has one.
+    pub fn take_stamp(&mut self) -> Option<Stamp> {
+        let start = self.stamp_start();
+        Stamp::from_pairs(&self.seen.split_off(start))
+    }
+
+    fn stamp_start(&self) -> usize {
+        let found = self.seen.iter().position(|(writer, _)| *writer == STAMPED);
+        found.unwrap_or(self.seen.len())
     }
 }
 

@@ -24,12 +24,13 @@ use troupe_anti_entropy::{AntiEntropy, AntiEntropyParts, AntiEntropyService};
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::NodeId;
 use troupe_base::job::Progress;
+use troupe_causality::Timeline;
 use troupe_control::layout::{CurrentLayout, Incarnation, LayoutParameters};
 use troupe_control::{Control, ControlOptions, OnCluster, StartError};
 use troupe_garbage_collection::expiries::{self, ExpiryProgress};
 use troupe_garbage_collection::tombstones::{self, CollectionProgress, CollectorParts};
 use troupe_integrity::data_loss::{self, DataLossStatus};
-use troupe_integrity::row_check;
+use troupe_integrity::{adoption, lost_revocations, row_check, store_identity};
 use troupe_membership::incarnation::IncarnationHandle;
 use troupe_membership::incarnation::actor::{CommitPositions, OpenedIncarnation};
 use troupe_membership::{About, MemberId, Membership};
@@ -131,6 +132,10 @@ impl Engine {
         } = transport;
         let node = own.node;
         let mut rng = StdRng::from_seed(settings.seed);
+        stores
+            .store
+            .timelines()
+            .begin(Timeline::new(rng.next_u64()));
         let control = start_control(node, &stores, &peers, on_cluster, &settings, &mut rng).await?;
         let EngineStores {
             store,
@@ -163,26 +168,29 @@ impl Engine {
             clock,
             incarnation.handle(),
         );
-        let verdict = incarnation.handle();
-        let data_loss = DataLossStatus::new(node, control.clone(), shards.clone(), verdict.clone());
-        let forwarding = data_loss
-            .start(incarnation, Arc::clone(&peers), positions)
-            .await;
-        let data_loss_task = actix_rt::spawn(forwarding).abort_handle();
         let (replicas, replica_service) = Replicas::new(
             node,
             shards.clone(),
             Arc::clone(&peers),
             current_layout(&control),
         );
+        let verdict = incarnation.handle();
+        let data_loss = DataLossStatus::new(
+            Arc::clone(replicas.router()),
+            control.clone(),
+            verdict.clone(),
+        );
+        let forwarding = data_loss
+            .start(incarnation, Arc::clone(&peers), positions)
+            .await;
+        let data_loss_task = actix_rt::spawn(forwarding).abort_handle();
 
         let layout = current_layout(&control);
         let thread = &settings.background_thread;
         let expirer = expiries::start(node, shards.clone(), Arc::clone(&layout), thread);
         let (entropy, entropy_service) = start_entropy(
-            node,
+            replicas.clone(),
             control.clone(),
-            shards.clone(),
             verdict,
             peers,
             rng.next_u64(),
@@ -201,6 +209,10 @@ impl Engine {
         thread.spawn(keep_purging(shards.clone()));
         actix_rt::spawn(row_check::verify_all_shards(shards.clone()));
         actix_rt::spawn(replicas.clone().keep_revocations_fresh());
+        actix_rt::spawn(lost_revocations::revoke_after_rollbacks(
+            Arc::clone(replicas.router()),
+            control.clone(),
+        ));
         actix_rt::spawn(quotas.keep_refreshing(replicas.clone()));
 
         let roles = control.clone();
@@ -232,19 +244,19 @@ impl Engine {
         Ok((engine, services))
     }
 
-    /// Call it at the first start on a copy of the store, before the node serves. The restore is
+    /// Call it at the first start on a copy of the store, before the node serves. The copy is
     /// recorded in `dir` last, so a node that stops before that begins again.
-    pub fn finish_restore(&self, dir: PathBuf) {
-        let Engine {
-            data_loss,
-            shards,
-            replicas,
-            ..
-        } = self.clone();
-        actix_rt::spawn(replicas.distrust_revocations_during(async move {
-            data_loss.revoke_after_restore().await;
-            data_loss::record_restore(&dir, shards.change_logs().restored_at_ms());
-        }));
+    pub fn review_copy(&self, dir: PathBuf) {
+        let data_loss = self.data_loss.clone();
+        let router = Arc::clone(self.replicas.router());
+        router.history().set_unconfirmed_copy(true);
+
+        let review = async move {
+            data_loss.review_copy().await;
+            store_identity::record(&dir);
+            router.history().set_unconfirmed_copy(false);
+        };
+        actix_rt::spawn(self.replicas.clone().distrust_revocations_during(review));
     }
 
     /// Finishes the writes that this node serves for others, and tells the peers that it stops.
@@ -278,9 +290,8 @@ async fn start_control(
 }
 
 fn start_entropy(
-    node: NodeId,
+    replicas: Replicas,
     control: Control,
-    shards: Shards,
     incarnation: IncarnationHandle,
     peers: Peers,
     boot: u64,
@@ -288,10 +299,25 @@ fn start_entropy(
 ) -> Result<(AntiEntropy, AntiEntropyService), StoreError> {
     let layout = current_layout(&control);
     let voided_by = Arc::new(move || incarnation.status().answered.clone());
+    let node = replicas.router().node();
+    let shards = replicas.router().shards().clone();
+
+    // The call is repeated until the shards are reported, so one that fails or overlaps is dropped.
+    let reporting = Arc::new(tokio::sync::Mutex::new(()));
     let on_synced = Arc::new(move |version, synced| {
+        let Ok(turn) = Arc::clone(&reporting).try_lock_owned() else {
+            return;
+        };
         let control = control.clone();
-        actix_rt::spawn(async move { control.synced(version, synced).await });
+        let router = Arc::clone(replicas.router());
+        actix_rt::spawn(async move {
+            if adoption::after_sync(&router, version, &synced).await {
+                control.synced(version, synced).await;
+            }
+            drop(turn);
+        });
     });
+
     AntiEntropy::start(
         AntiEntropyParts {
             node,

@@ -1,22 +1,22 @@
 //! Connects data loss detection ([`troupe_membership::incarnation`]) to this node's shards and
 //! control plane.
 
+use crate::{adoption, lost_revocations};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::whole_file;
+use troupe_base::mutation;
 use troupe_control as control;
-use troupe_control::layout::Layout;
+use troupe_control::layout::{Layout, ShardSet};
 use troupe_control::{Command, Control, ControlError, ControlSnapshot};
 use troupe_membership::Message;
 use troupe_membership::incarnation::actor::{CommitPositions, IncarnationParts, OpenedIncarnation};
 use troupe_membership::incarnation::{DataState, IncarnationHandle, LocalShards};
+use troupe_quorum::router::Router;
 use troupe_shard::{PollError, Shards, Transition, Votes};
 use troupe_transport::Peers;
 
@@ -24,7 +24,8 @@ use troupe_transport::Peers;
 /// small steps.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often a node that lost data checks whether it has joined the cluster.
+/// How often a node that lost data checks whether it has joined the cluster, or asks again for
+/// its peers' histories.
 const JOINING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of shards that are notified concurrently.
@@ -36,6 +37,7 @@ pub struct DataLossStatus {
     node: NodeId,
     control: Control,
     shards: Shards,
+    router: Arc<Router>,
     incarnation: IncarnationHandle,
 }
 
@@ -60,17 +62,17 @@ fn reads_unverified(control: &Control, incarnation: &IncarnationHandle) -> bool 
 }
 
 impl DataLossStatus {
-    /// The status of `node`. Nothing is verified before [`DataLossStatus::start`].
+    /// The status of the router's node. Nothing is verified before [`DataLossStatus::start`].
     pub fn new(
-        node: NodeId,
+        router: Arc<Router>,
         control: Control,
-        shards: Shards,
         incarnation: IncarnationHandle,
     ) -> DataLossStatus {
         DataLossStatus {
-            node,
+            node: router.node(),
             control,
-            shards,
+            shards: router.shards().clone(),
+            router,
             incarnation,
         }
     }
@@ -109,7 +111,8 @@ impl DataLossStatus {
     /// possible loss.
     ///
     /// # Errors
-    /// The revocation of all temporary credentials up to `now`, which comes first, was not stored.
+    /// What comes first was not stored: the revocation of all temporary credentials up to `now`,
+    /// or the record of the loss in the history.
     pub async fn accept(&self, now: WallMs) -> Result<(), ControlError> {
         if self.control.snapshot().layout.is_assigned() {
             self.control
@@ -119,55 +122,37 @@ impl DataLossStatus {
                 })
                 .await?;
         }
+
+        // A disk that went back has taken its history along. One that lost single rows has not.
+        let is_intact = self.incarnation.status().data == DataState::Intact;
+        let has_lost_rows = |shard: &ShardIndex| {
+            let status = self.shards.status(*shard);
+            status.is_clockless() || (is_intact && status.is_recovering())
+        };
+        let damaged: ShardSet = ShardIndex::all().filter(has_lost_rows).collect();
+        if !damaged.is_empty() {
+            self.router.history().forget(&damaged).await?;
+        }
+
         self.incarnation.trust().await;
         self.control.accept_lost_promises().await;
         Ok(())
     }
 
     /// After the first start on a copy of the store: revokes the temporary credentials from before
-    /// this call, because the copy may lack revocations. Peers that know a later state of this node
-    /// make that needless. Peers that know none prove nothing: they may have been restored too.
-    pub async fn revoke_after_restore(&self) {
+    /// this call, unless peers confirm that no revocation is missing.
+    pub async fn review_copy(&self) {
         let started = monotonic_now();
-        if !self.control.snapshot().layout.holds_any_alone(self.node) {
+        mutation!(CopyTakenForLoss => drop(self.router.history().forget(&ShardSet::ALL).await));
+
+        // Nobody verifies a node without shards, and a sole replica does not wait for it.
+        let replicas = self.other_replicas();
+        if !replicas.is_empty() && !replicas.iter().any(BTreeSet::is_empty) {
             let mut statuses = self.incarnation.status_changes();
             let data = || self.incarnation.status().data;
             statuses.wait_for(|| data() != DataState::Verifying).await;
-            if data() != DataState::Intact {
-                return;
-            }
         }
-
-        log::warn!(
-            "the store was copied, moved or restored, and no other node can confirm that it has \
-             every revocation: all temporary credentials that were issued until now are revoked"
-        );
-        loop {
-            let now = self.shards.time().now().current();
-            if let Some(now) = now
-                .ok()
-                .filter(|_| self.control.snapshot().layout.is_assigned())
-            {
-                let waited_ms = monotonic_now().duration_since(started).as_millis();
-                let up_to_ms = now.0.saturating_sub(waited_ms.try_into().unwrap_or(0));
-                match self
-                    .control
-                    .change(Command::RevokeAll {
-                        key: None,
-                        up_to_ms,
-                    })
-                    .await
-                {
-                    Ok(_) => return,
-                    Err(error) => {
-                        log::warn!(
-                            "temporary credentials get 503 until a restore is recorded: {error}"
-                        );
-                    }
-                }
-            }
-            tokio::time::sleep(JOINING_INTERVAL).await;
-        }
+        lost_revocations::revoke_unless_confirmed(&self.router, &self.control, started).await;
     }
 
     /// Starts verification. Returns the task that keeps it up to date.
@@ -325,75 +310,16 @@ impl LocalShards for DataLossStatus {
                 tokio::time::sleep(JOINING_INTERVAL).await;
                 node.shards.recovered().await;
             }
+
+            // An accepted loss has ended the state `Lost`, and takes over nothing.
+            let is_lost = || matches!(node.incarnation.status().data, DataState::Lost(_));
+            while is_lost() && !adoption::after_recovery(&node.router).await {
+                tokio::time::sleep(JOINING_INTERVAL).await;
+            }
         })
     }
 
     fn accept_loss(&self) -> BoxFuture<'static, ()> {
         self.transition(ShardIndex::all().collect(), Transition::LossAccepted)
     }
-}
-
-// The file `last-restore` in `metadata_dir`. With it, a node tells a restore from a crash, which
-// the store's content cannot: followers carry on after a crash, and must start over after a
-// restore.
-//
-// ```text
-// 1798761600123456789 0     which folder `store` is, and when it replaced another one or a loss was accepted, in milliseconds (0: never)
-// ```
-
-const FILE: &str = "last-restore";
-
-/// Whether a store exists. Call it before the store is opened.
-pub fn has_store(metadata_dir: &Path) -> bool {
-    folder_identity(metadata_dir).is_some()
-}
-
-/// When the node first started on this copy of its store; 0 if it created the store itself. `None`
-/// if that may be now.
-pub fn last_restore_ms(metadata_dir: &Path, had_store: bool) -> Option<u64> {
-    if !had_store {
-        return Some(record_restore(metadata_dir, 0));
-    }
-    let folder = folder_identity(metadata_dir)
-        .unwrap_or_default()
-        .to_string();
-    let saved = std::fs::read_to_string(metadata_dir.join(FILE)).ok()?;
-    saved
-        .trim()
-        .split_once(' ')
-        .filter(|(saved, _)| *saved == folder)?
-        .1
-        .parse()
-        .ok()
-}
-
-/// Makes the next start count as the first on a copy.
-pub fn forget_restore(metadata_dir: &Path) -> std::io::Result<()> {
-    whole_file::replace(metadata_dir, FILE, b"")
-}
-
-/// Saves `time_ms` as the result of later calls of [`last_restore_ms`], and returns it.
-pub fn record_restore(metadata_dir: &Path, time_ms: u64) -> u64 {
-    let folder = folder_identity(metadata_dir).unwrap_or_default();
-    if let Err(error) = whole_file::replace(
-        metadata_dir,
-        FILE,
-        format!("{folder} {time_ms}\n").as_bytes(),
-    ) {
-        log::warn!(
-            "cannot write the file `{FILE}`: {error}. Followers may misjudge the next start"
-        );
-    }
-    time_ms
-}
-
-/// What no copy of the folder has: its time of creation, or its inode if the file system keeps
-/// none.
-fn folder_identity(metadata_dir: &Path) -> Option<u128> {
-    let metadata = std::fs::metadata(metadata_dir.join("store")).ok()?;
-    let created = metadata
-        .created()
-        .ok()
-        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    Some(created.map_or(u128::from(metadata.ino()), |time| time.as_nanos()))
 }

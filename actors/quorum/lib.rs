@@ -8,6 +8,7 @@
 //! | [`subscription`] | waits for commits at a read quorum |
 //! | [`repair`] | sends a merged state to a stale replica |
 //! | [`local_replica`] | reads this node's replica, also for other nodes |
+//! | [`history`] | says which changes of which stores this node vouches for |
 //! | [`router`] | chooses and reaches replicas |
 //! | [`message`] | all requests to replicas, also those of transactions and polls |
 //! | [`page`] | limits, filters and merges pages |
@@ -17,6 +18,7 @@
 //! items from a snapshot straight to the caller.
 
 mod error;
+pub mod history;
 pub mod index;
 pub mod item_read;
 pub mod local_replica;

@@ -10,12 +10,14 @@ use std::sync::Arc;
 use troupe_base::change_signal::ChangeListener;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
+use troupe_causality::Stamp;
 use troupe_causality::{Item, SeenMarker};
 use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_polls::bucket_watch::{LoggedChanges, WatchedBuckets};
 use troupe_polls::feed::{BucketFeed, BucketPosition, PartitionPosition, PartitionsFeed};
 use troupe_polls::poll::ReadSetSubscription;
 use troupe_polls::range_poll::{RangeChanges, marker_renewal};
+use troupe_polls::stamps::fresh_stamp;
 use troupe_quorum::index::IndexPages;
 use troupe_quorum::item_read::core::ReplicaItem;
 use troupe_quorum::item_read::{self, remote_state};
@@ -429,6 +431,11 @@ impl Replicas {
         RangeChanges::new(self.router(), partition, range, seen).await
     }
 
+    /// See [`fresh_stamp`].
+    pub async fn stamp(&self, partition: &Partition) -> Result<Stamp, ReadError> {
+        fresh_stamp(self.router(), partition.shard()).await
+    }
+
     /// See [`ReadSetSubscription::new`].
     pub async fn subscribe_at_read_set(
         &self,
@@ -482,7 +489,7 @@ impl Replicas {
     ) -> Result<LoggedChanges, ReadError> {
         self.operations
             .watched_buckets
-            .watch(self.router(), bucket, String::new(), positions, u64::MAX)
+            .watch(self.router(), bucket, String::new(), positions)
             .collect(bytes_max)
             .await
     }
@@ -630,7 +637,8 @@ impl Replicas {
         &self.operations.revocations
     }
 
-    pub(crate) fn router(&self) -> &Arc<Router> {
+    /// How this node reaches the replicas.
+    pub fn router(&self) -> &Arc<Router> {
         &self.operations.router
     }
 }

@@ -17,6 +17,7 @@ use troupe_base::limits::SIGNAL_RETRY_MS;
 use troupe_causality::SeenMarker;
 use troupe_polls::bucket_watch::subscribe_to_log;
 use troupe_quorum::ReadError;
+use troupe_quorum::history::{self, StoreProgress};
 use troupe_quorum::local_replica::{self, PageReply, PageRequest, Pages, Vote};
 use troupe_quorum::message::{
     AwaitedState, ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError,
@@ -251,7 +252,9 @@ impl Inner {
                     queries,
                     limits,
                 };
-                let pages = local_replica::pages(shards, request, form, |vote| encode_pages(&vote));
+                let pages = local_replica::pages(shards, request, form, |vote| {
+                    encode_pages(&vote, self.router.history().progress())
+                });
                 in_turns(pin!(pages)).await.map_err(failed)
             }
             Message::PartitionsPage {
@@ -323,6 +326,7 @@ impl Inner {
             Message::BucketTotals { buckets, shards } => {
                 Ok(encode(&totals::own(&self.router, &buckets, &shards)))
             }
+            Message::History(query) => Ok(encode(&history::answer(&self.router, &query))),
             Message::OutcomeBytes { pool } => {
                 Ok(encode(&self.transactions.leaders.outcomes().bytes(pool)))
             }
@@ -471,14 +475,16 @@ impl Inner {
             }
             Ok(Since::Unseen) => WireSince::Unseen,
             Err(PollError::MarkerExpired) => WireSince::Expired,
-            Err(PollError::MarkerLost) => WireSince::Lost,
-            Err(PollError::TooMany | PollError::Stopping) => return Err(Refusal::Stopping),
+            Err(PollError::TooMany | PollError::Stopping | PollError::MarkerLost) => {
+                return Err(Refusal::Stopping);
+            }
         };
         Ok(ChangesAnswer {
             may_vote,
             reach,
             since,
             hashes,
+            progress: self.router.history().progress(),
         }
         .encode())
     }
@@ -606,7 +612,7 @@ async fn signal(router: &Router, to: NodeId, poll: u64, item: Option<&ItemKey>) 
     }
 }
 
-fn encode_pages(vote: &Vote<PageReply<'_>>) -> Vec<u8> {
+fn encode_pages(vote: &Vote<PageReply<'_>>, progress: StoreProgress) -> Vec<u8> {
     let (clock, rows) = match &vote.reply.pages {
         Pages::States(clock, pages) => {
             let pages = pages.iter().map(|page| {
@@ -635,6 +641,7 @@ fn encode_pages(vote: &Vote<PageReply<'_>>) -> Vec<u8> {
         clock,
         omitted: vote.reply.omitted.map(WireHash),
         rows,
+        progress,
     }
     .encode()
 }

@@ -433,13 +433,7 @@ impl ShardActor {
                 marker,
                 answer,
             } => {
-                let changes = match self
-                    .core
-                    .is_before_restore(&marker, self.address.change_logs.restored_at_ms())
-                {
-                    true => Err(PollError::MarkerLost),
-                    false => self.core.changes(now, partition, &range, &marker),
-                };
+                let changes = self.core.changes(now, partition, &range, &marker);
                 send(answer, changes);
             }
             ShardRequest::VerifyRows(_, answer) | ShardRequest::RepairRows(answer) => {

@@ -42,8 +42,6 @@ pub struct LogPage {
     pub reached: LogPosition,
     /// Whether `reached` was the end of the log.
     pub is_end: bool,
-    /// See [`ChangeLogs::restored_at_ms`].
-    pub restored_at_ms: u64,
 }
 
 /// All change logs of a node.
@@ -56,7 +54,6 @@ pub struct ChangeLogs {
 struct LogTable {
     logs: BTreeMap<BucketId, Mutex<ChangeLog>>,
     next_id: u64,
-    restored_at_ms: u64,
 }
 
 #[derive(Debug)]
@@ -79,19 +76,6 @@ impl ChangeLogs {
     /// recognised.
     pub(super) fn seed(&self, next_id: u64) {
         self.table_mut().next_id = next_id;
-    }
-
-    /// When this node's store was last replaced by a copy, or an operator accepted a loss; 0 if
-    /// never.
-    pub fn restored_at_ms(&self) -> u64 {
-        self.table().restored_at_ms
-    }
-
-    /// Sets [`ChangeLogs::restored_at_ms`], and signals it.
-    pub fn set_restored_at_ms(&self, time_ms: u64) {
-        let mut table = self.table_mut();
-        table.restored_at_ms = time_ms;
-        table.logs.values().for_each(|log| lock(log).signal());
     }
 
     /// Subscribes to a bucket's log. Every commit after this returns is in the log, and is
@@ -154,7 +138,7 @@ impl ChangeLogs {
         bytes_max: usize,
     ) -> Option<LogPage> {
         let table = self.table();
-        Some(lock(table.logs.get(&bucket)?).read(from, prefix, bytes_max, table.restored_at_ms))
+        Some(lock(table.logs.get(&bucket)?).read(from, prefix, bytes_max))
     }
 
     /// Appends the items of a batch that snapshots already contain. A removed tombstone is no
@@ -181,6 +165,7 @@ impl ChangeLogs {
             | Write::PutRegister { .. }
             | Write::Outcomes { .. }
             | Write::PutControl { .. }
+            | Write::PutAdoptedHistory(_)
             | Write::RaiseFormat(_)
             | Write::Recount { .. }
             | Write::Rebuild { .. } => None,
@@ -248,13 +233,7 @@ impl ChangeLog {
         }
     }
 
-    fn read(
-        &self,
-        from: Option<LogPosition>,
-        prefix: &str,
-        bytes_max: usize,
-        restored_at_ms: u64,
-    ) -> LogPage {
+    fn read(&self, from: Option<LogPosition>, prefix: &str, bytes_max: usize) -> LogPage {
         let end = LogPosition {
             log: self.id,
             offset: self.first + self.changes.len() as u64,
@@ -267,7 +246,6 @@ impl ChangeLog {
                 changes: Vec::new(),
                 reached: end,
                 is_end: true,
-                restored_at_ms,
             };
         };
         let start = from.offset.max(self.first);
@@ -295,7 +273,6 @@ impl ChangeLog {
             changes,
             reached,
             is_end: reached == end,
-            restored_at_ms,
         }
     }
 }

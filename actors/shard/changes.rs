@@ -64,11 +64,6 @@ pub(super) struct RecentChanges {
     changes: VecDeque<(u64, ItemKey)>,
     /// The newest committed position.
     committed: Option<Dot>,
-    /// The writer id that was minting when the shard was opened, and the position that it had
-    /// reached.
-    opened: Option<Dot>,
-    /// The first position that was committed since.
-    first_commit: Option<u64>,
     changes_max: usize,
 }
 
@@ -80,8 +75,6 @@ impl RecentChanges {
             floor: committed.map_or(0, |dot| dot.time),
             changes: VecDeque::new(),
             committed,
-            opened: committed,
-            first_commit: None,
             changes_max,
         }
     }
@@ -90,7 +83,6 @@ impl RecentChanges {
     /// in the order of minting.
     pub(super) fn committed(&mut self, dot: Dot, key: Option<ItemKey>) {
         self.committed = Some(dot);
-        self.first_commit.get_or_insert(dot.time);
         let Some(key) = key else { return };
         if self.changes.len() >= self.changes_max
             && let Some((time, _)) = self.changes.pop_front()
@@ -149,29 +141,6 @@ impl RecentChanges {
         }
     }
 
-    /// Whether `marker` has a position that this history never reached, so that a restore has
-    /// undone what its holder received.
-    pub(super) fn is_ahead(&self, dots: &Dots, marker: &SeenMarker) -> bool {
-        let is_ahead = |(writer, time): (WriterId, u64)| {
-            let was_opened = self.opened.is_some_and(|opened| opened.writer == writer);
-            dots.end_of(writer).is_some_and(|end| time > end)
-                || (was_opened && !self.has_reached(time))
-        };
-        marker.issued().is_some()
-            && marker.positions().any(is_ahead)
-            && !is_on(Mutation::MarkerAheadLowered)
-    }
-
-    /// Whether this history can have had `position`. A disk that was rolled back to a clean stop
-    /// resumes its epoch. The positions that it lost are beyond its watermark, and before the time
-    /// of its first new commit.
-    fn has_reached(&self, position: u64) -> bool {
-        let is_within = |end: Option<Dot>| end.is_some_and(|end| position <= end.time);
-        is_within(self.opened)
-            || (self.first_commit.is_some_and(|first| first <= position)
-                && is_within(self.committed))
-    }
-
     fn recent(&self, after: u64, partition: PartitionHash, range: &KeyRange) -> Vec<SortKey> {
         let first = self.changes.partition_point(|(time, _)| *time <= after);
         let touched: BTreeSet<&SortKey> = self
@@ -189,7 +158,6 @@ mod tests {
     use super::*;
 
     use crate::ShardLimits;
-    use troupe_base::clock::WallMs;
     use troupe_base::ids::ShardIndex;
     use troupe_store::{Epoch, ShardMeta};
 
@@ -202,34 +170,6 @@ mod tests {
             ShardLimits::default(),
             [0; 32],
         )
-    }
-
-    #[test]
-    fn a_marker_from_after_the_clean_stop_that_a_disk_was_rolled_back_to_is_undone() {
-        let dot = |time| Dot {
-            writer: WriterId(1),
-            time,
-        };
-        let undone = |recent: &RecentChanges| {
-            let marker = |time| {
-                SeenMarker {
-                    seen: vec![(WriterId(1), time)],
-                }
-                .issued_at(WallMs(100))
-            };
-            [49, 50, 51, 89, 90, 95, 96].map(|time| recent.is_ahead(&dots_of(1), &marker(time)))
-        };
-        let mut recent = RecentChanges::new(Some(dot(50)), 8);
-        assert_eq!(
-            undone(&recent),
-            [false, false, true, true, true, true, true]
-        );
-        recent.committed(dot(90), None);
-        recent.committed(dot(95), None);
-        assert_eq!(
-            undone(&recent),
-            [false, false, true, true, false, false, true]
-        );
     }
 
     #[test]

@@ -59,8 +59,6 @@ pub struct ShardLimits {
     pub writer_history_max: usize,
     /// How long a tombstone is kept for range polls.
     pub tombstone_delay_ms: u64,
-    /// The first value of [`crate::ChangeLogs::restored_at_ms`].
-    pub restored_at_ms: u64,
     /// Bytes of the items that one group of conditional writes reads, and of those that it writes.
     pub proposal_bytes_max: usize,
 }
@@ -73,7 +71,6 @@ impl Default for ShardLimits {
             recent_changes_max: RECENT_CHANGES_MAX,
             writer_history_max: WRITER_HISTORY_MAX,
             tombstone_delay_ms: TOMBSTONE_DELAY_MS_DEFAULT,
-            restored_at_ms: 0,
             proposal_bytes_max: PROPOSAL_BYTES_MAX,
         }
     }
@@ -340,7 +337,7 @@ impl ShardCore {
     /// covers.
     ///
     /// # Errors
-    /// [`PollError::MarkerLost`], or else [`PollError::MarkerExpired`].
+    /// [`PollError::MarkerExpired`].
     pub fn changes(
         &self,
         now: WallMs,
@@ -348,9 +345,6 @@ impl ShardCore {
         range: &KeyRange,
         marker: &SeenMarker,
     ) -> Result<Changes, PollError> {
-        if self.recent.is_ahead(&self.dots, marker) {
-            return Err(PollError::MarkerLost);
-        }
         let mut changes = self.recent.since(&self.dots, partition, range, marker);
         if !marker.is_lasting() && self.horizon.expires(now, marker, &changes) {
             coverage::reach(Situation::MarkerExpires);
@@ -365,18 +359,6 @@ impl ShardCore {
                 .collect();
         }
         Ok(changes)
-    }
-
-    /// Whether `marker` was issued before the store lost writes. If it names the present writer id,
-    /// it was not: the clock that dated it was behind.
-    pub fn is_before_restore(&self, marker: &SeenMarker, restored_at_ms: u64) -> bool {
-        marker
-            .issued()
-            .is_some_and(|issued| issued.0 < restored_at_ms)
-            && marker
-                .positions()
-                .all(|(writer, _)| writer != self.dots.writer())
-            && !is_on(Mutation::MarkerFromBeforeRestoreAccepted)
     }
 
     /// Whether the shard's stored row or register is out of date. Item rows written from now on may
@@ -1218,6 +1200,7 @@ impl ShardCore {
                 | Write::PutRegister { .. }
                 | Write::Outcomes { .. }
                 | Write::PutControl { .. }
+                | Write::PutAdoptedHistory(_)
                 | Write::RaiseFormat(_)
                 | Write::Recount { .. }
                 | Write::Rebuild { .. } => continue,

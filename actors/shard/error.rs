@@ -225,7 +225,7 @@ pub enum PollError {
         "the seen marker is older than deletions that were forgotten: poll once without it, and start again"
     )]
     MarkerExpired,
-    /// A restore may have undone what the holder of the marker has seen.
+    /// The replicas' histories lack what the marker's stamp covers.
     #[error(
         "the store may have lost writes that the seen marker covers: keep your copy, and poll once without it"
     )]

@@ -223,7 +223,6 @@ impl Shards {
             by_arbiter[thread_of(shard, threads.len())].push(start);
         }
         inner.change_logs.seed(rng.next_u64());
-        inner.change_logs.set_restored_at_ms(limits.restored_at_ms);
         for (arbiter, starts) in threads.iter().zip(by_arbiter) {
             let peers = Arc::clone(&peers);
             let lane = lane.clone();
@@ -988,7 +987,7 @@ impl Shards {
     /// covers.
     ///
     /// # Errors
-    /// [`PollError::MarkerLost`], [`PollError::MarkerExpired`], [`PollError::Stopping`].
+    /// [`PollError::MarkerExpired`], [`PollError::Stopping`].
     pub async fn changes(
         &self,
         partition: PartitionHash,

@@ -31,6 +31,11 @@ pub(crate) struct Group<'w> {
     pub(crate) format: Option<FormatVersion>,
     /// Whether any write grows the store.
     pub(crate) grows: bool,
+    /// Whether a follower could see a change. It sees neither the notes of backups, nor that a
+    /// tombstone is collected.
+    pub(crate) puts_items: bool,
+    /// See [`Write::PutAdoptedHistory`].
+    pub(crate) adopted_history: Option<&'w [u8]>,
 }
 
 /// The final state of an item's row.
@@ -80,6 +85,8 @@ impl<'w> Group<'w> {
             control: BTreeMap::new(),
             schedule: BTreeMap::new(),
             format: None,
+            puts_items: false,
+            adopted_history: None,
             grows: false,
         };
         let mut changes = Vec::new();
@@ -96,6 +103,7 @@ impl<'w> Group<'w> {
                     schedule,
                     ..
                 } => {
+                    group.puts_items |= partition.bucket != crate::BACKUP_NOTES;
                     group.reschedule(partition, sort_key, schedule);
                     let change = ItemChange::new(
                         partition,
@@ -118,6 +126,7 @@ impl<'w> Group<'w> {
                 }
                 Write::Recount { partition, delta } => recounts.push((partition, *delta)),
                 Write::Rebuild { shard, unnamed } => _ = group.rebuilds.insert(*shard, unnamed),
+                Write::PutAdoptedHistory(content) => group.adopted_history = Some(content),
                 Write::RaiseFormat(version) => group.format = group.format.max(Some(*version)),
                 Write::PutShardMeta { shard, meta } => {
                     group.shards.insert(*shard, meta);

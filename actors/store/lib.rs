@@ -30,6 +30,7 @@ mod snapshot;
 mod summary;
 #[cfg(test)]
 mod tests;
+pub mod timelines;
 pub mod totals;
 pub mod tree;
 mod write_set;
@@ -194,6 +195,8 @@ pub enum Write {
     /// Raises the store to this format version, unless it has it. Older programs refuse the store
     /// from then on. This precedes the other writes of the commit, and may stay if they fail.
     RaiseFormat(FormatVersion),
+    /// Replaces the record of what this node vouches for beyond its own timelines.
+    PutAdoptedHistory(Vec<u8>),
     /// Replaces a row of the control plane.
     PutControl {
         key: Vec<u8>,
@@ -259,6 +262,7 @@ impl Write {
             Write::RemoveItem { .. }
             | Write::PutShardMeta { .. }
             | Write::Recount { .. }
+            | Write::PutAdoptedHistory(_)
             | Write::RaiseFormat(_)
             | Write::Rebuild { .. } => false,
         }
@@ -281,6 +285,7 @@ impl Write {
             Write::PutShardMeta { meta, .. } => {
                 16 * (meta.writers.len() + meta.clock.pairs().len())
             }
+            Write::PutAdoptedHistory(content) => content.len(),
             Write::RaiseFormat(version) => size_of_val(version),
             Write::PutRegister { register, .. } => register.len(),
             Write::Outcomes { added, purged, .. } => added.bytes() + size_of_val(&purged[..]),
@@ -358,6 +363,9 @@ pub trait Store: Send + Sync + 'static {
 
     /// The digests of the store's segments, as of its last commit.
     fn digests(&self) -> &SegmentDigests;
+
+    /// The history of the store's changes.
+    fn timelines(&self) -> &timelines::Timelines;
 
     /// The epoch that opening the store began or resumed.
     fn epoch(&self) -> Epoch;

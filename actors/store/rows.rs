@@ -31,11 +31,13 @@ pub enum Keyspace {
     Unlisted = 12,
     /// The schedule of expiries once more, by partition.
     PartitionExpiries = 13,
+    /// How far each run of the store has come.
+    History = 14,
 }
 
 impl Keyspace {
     /// Every keyspace, by number.
-    pub const ALL: [Keyspace; 13] = [
+    pub const ALL: [Keyspace; 14] = [
         Keyspace::Items,
         Keyspace::Partitions,
         Keyspace::Shards,
@@ -49,6 +51,7 @@ impl Keyspace {
         Keyspace::Outcomes,
         Keyspace::Unlisted,
         Keyspace::PartitionExpiries,
+        Keyspace::History,
     ];
 
     /// The keyspace's position in [`Keyspace::ALL`].

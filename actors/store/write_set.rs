@@ -8,9 +8,10 @@ use super::partition::{PartitionDelta, PartitionState, StoredPartition};
 use super::rows::{Keyspace, RowChange, RowView};
 use super::segments::{SegmentDigests, SummaryChange};
 use super::totals::IndexChange;
-use super::{CommitError, FailureCause, StoreError, out_of_line, outcomes};
+use super::{CommitError, FailureCause, StoreError, out_of_line, outcomes, timelines};
 use std::ops::{Bound, Range};
 use troupe_base::ids::{Partition, PartitionHash};
+use troupe_causality::StoreChange;
 
 /// The rows of a group, each of them once.
 pub(crate) struct WriteSet<'w> {
@@ -107,6 +108,18 @@ impl<'w> WriteSet<'w> {
             rows.push(Keyspace::Outcomes, &key, value);
         }
         Ok(rows)
+    }
+
+    /// Adds the rows of the history, in which the group is `change`.
+    pub(crate) fn push_history(&mut self, group: &Group<'w>, change: Option<StoreChange>) {
+        if let Some((key, row)) = change.map(timelines::change_row) {
+            let value = self.encode(|buffer| buffer.extend(row));
+            self.push(Keyspace::History, &key, value);
+        }
+        if let Some((key, row)) = group.adopted_history.map(timelines::adopted_row) {
+            let value = self.encode(|buffer| buffer.extend(row));
+            self.push(Keyspace::History, key, value);
+        }
     }
 
     /// Adds the rows of the index, the names and the deleted runs, and sums up their changes.

@@ -68,7 +68,7 @@ use troupe_gateway::http::server;
 use troupe_gateway::http::server::{K2vParts, K2vServer, K2vStop};
 use troupe_gateway::metrics::{CallMetrics, Top};
 use troupe_gateway::watchdog::Beats;
-use troupe_integrity::data_loss;
+use troupe_integrity::store_identity;
 use troupe_membership::About;
 use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_shard::ShardLimits;
@@ -144,7 +144,7 @@ impl Node {
                 _ = failures.send(NodeError::StoreBroken(failure.clone()));
             }) as OnBroken
         };
-        let had_store = data_loss::has_store(dir);
+        let had_store = store_identity::has_store(dir);
         let lane = Lane::open(dir, &config.store, &beats, on_broken)?;
         // After the store, whose lock keeps a second process out of the directory.
         let identity = identity::read_or_create(dir)?;
@@ -155,9 +155,8 @@ impl Node {
         let stores = engine_stores(dir, &lane, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
         let clock = last_time::resumed_clock(dir);
-        let last_restore_ms = data_loss::last_restore_ms(dir, had_store);
-        let restored_at_ms = last_restore_ms.unwrap_or(clock.now().estimate.0);
-        let settings = engine_settings(config, program, &identity, &threads, restored_at_ms);
+        let is_copy = store_identity::is_copy(dir, had_store);
+        let settings = engine_settings(config, program, &identity, &threads);
         let configured = settings.first_parameters.clone();
         let (engine, services) =
             Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
@@ -174,8 +173,8 @@ impl Node {
             log::warn!("{warning}");
         }
         let time_saver = TimeSaver::start(dir, clock);
-        if last_restore_ms.is_none() {
-            engine.finish_restore(dir.clone());
+        if is_copy {
+            engine.review_copy(dir.clone());
         }
 
         let stop = Stop::default();
@@ -213,7 +212,7 @@ impl Node {
             calls: Arc::clone(&metrics),
             certificates: certificates.clone(),
         });
-        actix_rt::spawn(set_back::watch(engine.clone(), dir.clone()));
+        actix_rt::spawn(set_back::watch(engine.clone()));
         actix_rt::spawn(finish_abandoned_deletions(control.clone(), data.clone()));
         actix_rt::spawn(Arc::clone(&metrics.activity).keep_closing_minutes());
         let parts = AdminParts {
@@ -447,7 +446,6 @@ fn engine_settings(
     program: Program,
     identity: &Identity,
     threads: &EngineThreads,
-    restored_at_ms: u64,
 ) -> EngineSettings {
     let hostname = troupe_admin::hostname();
     EngineSettings {
@@ -464,7 +462,6 @@ fn engine_settings(
             item_bytes_max: config.requests.item_bytes_max,
             tombstone_delay_ms: u64::try_from(config.requests.tombstone_delay.as_millis())
                 .unwrap_or(u64::MAX),
-            restored_at_ms,
             ..ShardLimits::default()
         },
         shard_threads: threads.shards.iter().map(Arbiter::handle).collect(),

@@ -19,7 +19,7 @@ use troupe_base::whole_file::sync_dir;
 use troupe_config::Config;
 use troupe_control::NewCluster;
 use troupe_gateway::watchdog::Beats;
-use troupe_integrity::data_loss::forget_restore;
+use troupe_integrity::store_identity;
 use troupe_store::Snapshot;
 
 /// Holds the new key until the control plane names it.
@@ -81,7 +81,7 @@ impl NewClusterPlan {
             path: self.dir.clone(),
             source,
         };
-        forget_restore(&self.dir).map_err(failed)?;
+        remove(&self.dir, store_identity::FILE)?;
         fs::rename(self.dir.join(NEW_KEY_FILE), self.dir.join(KEY_FILE)).map_err(failed)?;
         sync_dir(&self.dir).map_err(failed)?;
         for file in [known_peers::FILE, "incarnation", removed::FILE] {

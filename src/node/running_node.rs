@@ -21,7 +21,6 @@ use troupe_base::ids::NodeId;
 use troupe_base::machine;
 use troupe_control::ControlError;
 use troupe_gateway::metrics::Exposition;
-use troupe_integrity::data_loss::record_restore;
 use troupe_integrity::repair::{RepairCommand, RepairKind};
 use troupe_membership::{MemberState, Membership};
 use troupe_transport::{LinkState, PeerAddr, Transport};
@@ -96,19 +95,13 @@ impl RunningNode for NodeParts {
     fn accept_data_loss(&self, now: WallMs) -> BoxFuture<'_, Result<Option<String>, ControlError>> {
         Box::pin(async move {
             let warning = jobs::data_loss_warning(&self.engine);
-            if self.engine.data_loss.warning().is_some() {
-                self.engine
-                    .shards
-                    .change_logs()
-                    .set_restored_at_ms(record_restore(&self.dir, now.0));
-            }
             self.engine.data_loss.accept(now).await?;
             Ok(warning)
         })
     }
 
     fn trust_clock(&self) -> BoxFuture<'_, Result<(), ControlError>> {
-        set_back::trust_clock(&self.engine, &self.dir).boxed()
+        set_back::trust_clock(&self.engine).boxed()
     }
 
     fn take_snapshot(&self) -> Result<String, String> {

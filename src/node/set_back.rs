@@ -1,19 +1,17 @@
 //! Undoes what was dated in the future, once the cluster's time has gone back.
 
-use std::path::{Path, PathBuf};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::job;
 use troupe_control::{Command, ControlError};
 use troupe_engine::Engine;
-use troupe_integrity::data_loss::{last_restore_ms, record_restore};
 
 /// Records a correction whenever the time has gone far back, also during a stop. Never returns.
-pub(super) async fn watch(engine: Engine, dir: PathBuf) {
+pub(super) async fn watch(engine: Engine) {
     loop {
         if let Some(now) = engine.shards.time().set_back_to()
             && engine.control.serves()
         {
-            match record_correction(&engine, &dir, now).await {
+            match record_correction(&engine, now).await {
                 Ok(()) => log::warn!(
                     "the time has gone back: revocations that were dated in the future count as made now"
                 ),
@@ -28,27 +26,17 @@ pub(super) async fn watch(engine: Engine, dir: PathBuf) {
 ///
 /// # Errors
 /// The clock is trusted, but the cluster has not recorded the correction.
-pub(super) async fn trust_clock(engine: &Engine, dir: &Path) -> Result<(), ControlError> {
+pub(super) async fn trust_clock(engine: &Engine) -> Result<(), ControlError> {
     log::info!("an operator has confirmed this node's clock");
     let clock = engine.shards.time();
     clock.trust();
 
     // The time stays unknown until most of the other nodes are confirmed too.
     let now = clock.now().current().unwrap_or_else(|_| wall_now());
-    record_correction(engine, dir, now).await
+    record_correction(engine, now).await
 }
 
-async fn record_correction(engine: &Engine, dir: &Path, now: WallMs) -> Result<(), ControlError> {
-    // A restore in the future would make every follower start over after each restart.
-    let logs = engine.shards.change_logs();
-    if logs.restored_at_ms() > now.0 {
-        logs.set_restored_at_ms(now.0);
-        // A restore that is not finished must stay unrecorded.
-        if last_restore_ms(dir, true).is_some() {
-            record_restore(dir, now.0);
-        }
-    }
-
+async fn record_correction(engine: &Engine, now: WallMs) -> Result<(), ControlError> {
     if engine.control.snapshot().layout.is_assigned() {
         let command = Command::RecordClockCorrection { now_ms: now.0 };
         engine.control.change(command).await?;

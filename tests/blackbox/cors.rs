@@ -217,7 +217,7 @@ fn the_documented_rule_allows_every_call_and_exposes_the_token() {
         &serde_json::from_str(rules).unwrap(),
     );
     let headers = "authorization,content-type,x-amz-content-sha256,x-amz-date,x-garage-causality-token,if-match,if-none-match";
-    let exposed = "x-garage-causality-token, etag, x-troupe-etag, x-troupe-expires, x-troupe-applied, date, retry-after, \
+    let exposed = "x-garage-causality-token, etag, x-troupe-etag, x-troupe-expires, x-troupe-applied, x-troupe-stamp, date, retry-after, \
                    x-amz-request-id";
     for method in ["GET", "HEAD", "PUT", "DELETE", "POST", "SEARCH"] {
         preflight(

@@ -149,7 +149,7 @@ fn a_node_that_starts_on_an_older_copy_of_its_store_refuses_the_credentials_from
     let home = node.stop();
     let record = std::process::Command::new("find")
         .arg(home.path())
-        .args(["-name", "last-restore", "-delete"])
+        .args(["-name", "store-identity", "-delete"])
         .status();
     assert!(record.unwrap().success());
     let node = Node::dev_in(home, &[]);
@@ -158,4 +158,52 @@ fn a_node_that_starts_on_an_older_copy_of_its_store_refuses_the_credentials_from
         [403, 404]
     );
     wait_for_text("no other node can confirm", || node.log());
+}
+
+#[test]
+fn a_follower_proves_a_rollback_in_place_and_users_are_signed_out_once() {
+    let read = |node: &Node, issued: u64| {
+        let policy = json!({ "prefix": ANN, "issued": issued });
+        delegate(&node.client(), &policy).get(OWN, "sk").settled()
+    };
+    let copy = |from: &std::path::Path, to: &std::path::Path| {
+        let mut command = std::process::Command::new("cp");
+        assert!(
+            command
+                .arg("-aT")
+                .args([from, to])
+                .status()
+                .unwrap()
+                .success()
+        );
+    };
+    let issued = now_ms();
+    let snapshot = tempfile::tempdir().unwrap();
+    let home = Node::dev().stop();
+    copy(home.path(), snapshot.path());
+
+    let node = Node::dev_in(home, &[]);
+    node.client().write("pk", "newer", None, "v");
+    let page = node.client().poll_range("pk", &json!({})).json();
+    let marker = json!({ "seenMarker": page["seenMarker"] });
+    let home = node.stop();
+    copy(snapshot.path(), home.path());
+
+    let node = Node::dev_in(home, &[]);
+    let show_marker = || {
+        check_error(
+            &node.client().poll_range("pk", &marker),
+            400,
+            "SeenMarkerLost",
+        )
+    };
+    show_marker();
+    troupe_harness::wait_for_status("the user is signed out", 403, || read(&node, issued));
+
+    let renewed = now_ms() + 1;
+    for _ in 0..3 {
+        show_marker();
+        read(&node, renewed).expect(404);
+    }
+    assert_eq!(node.log().matches("the store was rolled back").count(), 1);
 }

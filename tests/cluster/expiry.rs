@@ -547,22 +547,16 @@ fn a_move_and_a_sign_out_during_a_boot_a_year_ahead_lock_nobody_out() {
             .node(0)
             .home
             .path()
-            .join("meta/last-restore");
-        let restored_ms = || {
-            let text = std::fs::read_to_string(&record).unwrap();
-            text.split_whitespace()
-                .nth(1)
-                .unwrap()
-                .parse::<u64>()
-                .unwrap()
-        };
+            .join("meta/store-identity");
+        let identity = || std::fs::read_to_string(&record).unwrap();
+        let first_identity = identity();
         let old = now_ms();
 
         clocked.cluster.stop(0);
         move_data(&clocked.cluster, 0);
         clocked.start_with(0, "+365d");
         wait_until("the move is recorded", || {
-            (restored_ms() > now_ms())
+            (identity() != first_identity)
                 .then_some(())
                 .ok_or(String::new())
         });
@@ -584,7 +578,6 @@ fn a_move_and_a_sign_out_during_a_boot_a_year_ahead_lock_nobody_out() {
             read_as_user(cluster, 0, now_ms())
         });
         read_as_user(cluster, 0, old).expect(403);
-        assert!(restored_ms() <= now_ms());
 
         // The sign-out from the future does not hide a later one.
         let renewed = now_ms();

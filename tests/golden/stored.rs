@@ -67,18 +67,14 @@ fn unpack(version: &Path) -> (Home, Value) {
     let home = Home::new();
     let archive = zstd::Decoder::new(File::open(version.join("files.tar.zst")).unwrap()).unwrap();
     tar::Archive::new(archive).unpack(home.path()).unwrap();
-    // The node would notice that its folder is a copy, and end all markers as after a restore.
+    // The node would notice that its folder is a copy, and revoke all temporary credentials.
     let store = fs::metadata(home.path().join("meta/store")).unwrap();
     let created = store
         .created()
         .ok()
         .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    let identity = created.map_or(store.ino().into(), |time| time.as_nanos());
-    let saved = read(&home.path().join("meta/last-restore"));
-    home.write(
-        "meta/last-restore",
-        &format!("{identity} {}", saved.split_once(' ').unwrap().1),
-    );
+    let identity: u128 = created.map_or(store.ino().into(), |time| time.as_nanos());
+    home.write("meta/store-identity", &identity.to_string());
     (home, read(&version.join("answers.json")).parse().unwrap())
 }
 

@@ -124,6 +124,32 @@ const WORD_BITS: usize = u64::BITS as usize;
 pub struct ShardSet([u64; SHARD_COUNT / WORD_BITS]);
 
 impl ShardSet {
+    pub const ALL: ShardSet = ShardSet([u64::MAX; SHARD_COUNT / WORD_BITS]);
+
+    /// Its shards, ascending.
+    pub fn indexes(&self) -> impl Iterator<Item = ShardIndex> + use<> {
+        let of_word = |(at, mut word): (usize, u64)| {
+            std::iter::from_fn(move || {
+                let lowest = word.trailing_zeros() as usize;
+                word &= word.checked_sub(1)?;
+                ShardIndex::new(at * WORD_BITS + lowest)
+            })
+        };
+        self.0.into_iter().enumerate().flat_map(of_word)
+    }
+
+    /// Its shards that `other` has too.
+    #[must_use]
+    pub fn within(&self, other: &ShardSet) -> ShardSet {
+        ShardSet(std::array::from_fn(|at| self.0[at] & other.0[at]))
+    }
+
+    /// Its shards that `other` lacks.
+    #[must_use]
+    pub fn without(&self, other: &ShardSet) -> ShardSet {
+        ShardSet(std::array::from_fn(|at| self.0[at] & !other.0[at]))
+    }
+
     pub fn insert(&mut self, shard: ShardIndex) {
         self.0[shard.index() / WORD_BITS] |= 1 << (shard.index() % WORD_BITS);
     }

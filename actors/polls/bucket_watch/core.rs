@@ -29,9 +29,6 @@ pub(crate) enum WatchPlan {
     /// Changes may have been missed. The cursors are now at the heads, and the watcher lists the
     /// bucket after this.
     Reset,
-    /// Like `Reset`, and so many nodes were restored that the watcher may hold what the store has
-    /// lost.
-    Lost,
     /// Read these logs from these positions, deliver the items, and only then report
     /// [`WatchTable::delivered`].
     Read(Vec<(NodeId, LogPosition)>),
@@ -56,7 +53,6 @@ pub(crate) struct WatchTable {
 #[derive(Debug, Default)]
 struct Source {
     head: Option<LogPosition>,
-    restored_at_ms: u64,
     /// `None` until the first attempt has ended.
     is_reachable: Option<bool>,
 }
@@ -64,8 +60,6 @@ struct Source {
 #[derive(Debug)]
 struct Watcher {
     prefix: String,
-    /// The latest restore of a node that the watcher has accounted for.
-    restored_at_ms: u64,
     cursors: BTreeMap<LogId, Cursor>,
     /// Future cursors in logs that are new to the watcher. Such a log lacks earlier writes, so it
     /// counts only after the other logs were read to their ends.
@@ -100,12 +94,7 @@ impl WatchTable {
 
     /// Adds a watcher of the partitions that begin with `prefix`, which has received everything
     /// before `positions`.
-    pub(crate) fn add(
-        &mut self,
-        prefix: String,
-        positions: &[LogPosition],
-        restored_at_ms: u64,
-    ) -> WatcherId {
+    pub(crate) fn add(&mut self, prefix: String, positions: &[LogPosition]) -> WatcherId {
         let id = WatcherId(self.next_watcher);
         self.next_watcher += 1;
         let cursors = positions
@@ -116,7 +105,6 @@ impl WatchTable {
             id,
             Watcher {
                 prefix,
-                restored_at_ms,
                 cursors,
                 joining: BTreeMap::new(),
                 is_caught_up: false,
@@ -142,8 +130,6 @@ impl WatchTable {
             return Vec::new();
         };
         let before = source.head.replace(page.reached);
-        let is_restored = std::mem::replace(&mut source.restored_at_ms, page.restored_at_ms)
-            != page.restored_at_ms;
         let was_reachable = source.is_reachable.replace(true) == Some(true);
         let concerned: BTreeSet<WatcherId> = if page.is_continuous {
             let keys: BTreeSet<&str> = page.changes.iter().map(|(key, _)| key.as_str()).collect();
@@ -174,7 +160,7 @@ impl WatchTable {
                 self.unlist(*id);
             }
         }
-        if was_reachable && !is_restored {
+        if was_reachable {
             return concerned.into_iter().collect();
         }
         // A delivery that failed with the link says nothing about the replica.
@@ -213,20 +199,17 @@ impl WatchTable {
         let heads: BTreeMap<NodeId, LogPosition> = reachable
             .filter_map(|(node, source)| Some((*node, source.head?)))
             .collect();
-        let covers = |counts: &dyn Fn(&NodeId, &LogPosition) -> bool| {
-            let counts = |node: &&NodeId| heads.get(node).is_some_and(|head| counts(node, head));
+        let covers = |counts: &dyn Fn(&LogPosition) -> bool| {
+            let counts = |node: &&NodeId| heads.get(node).is_some_and(counts);
             self.sets
                 .iter()
                 .all(|(nodes, quorum)| nodes.iter().filter(counts).count() >= *quorum)
         };
-        let Some(watcher) = self.watchers.get_mut(&id).filter(|_| covers(&|_, _| true)) else {
+        let Some(watcher) = self.watchers.get_mut(&id).filter(|_| covers(&|_| true)) else {
             return WatchPlan::Unavailable;
         };
-        let is_lost =
-            !covers(&|node, _| self.sources[node].restored_at_ms <= watcher.restored_at_ms);
-        let restores = self.sources.values().map(|source| source.restored_at_ms);
-        watcher.restored_at_ms = restores.fold(watcher.restored_at_ms, u64::max);
-        if is_lost || !covers(&|_, head| watcher.cursors.contains_key(&head.log)) {
+
+        if !covers(&|head| watcher.cursors.contains_key(&head.log)) {
             let is_silent = is_on(Mutation::NewLogsTakenForOld) && !watcher.cursors.is_empty();
             watcher.cursors = heads
                 .values()
@@ -234,12 +217,11 @@ impl WatchTable {
                 .collect();
             watcher.joining = BTreeMap::new();
             watcher.is_caught_up = false;
-            let reset = if is_lost {
-                WatchPlan::Lost
+            return if is_silent {
+                self.plan(id)
             } else {
                 WatchPlan::Reset
             };
-            return if is_silent { self.plan(id) } else { reset };
         }
         watcher.forget_ended(&known, self.sources.len() - heads.len());
         watcher.admit(&known, &heads);
@@ -319,13 +301,6 @@ impl WatchTable {
             offset: cursor.offset_among(*log, &heads),
         };
         watcher.cursors.iter().map(position).collect()
-    }
-
-    /// The latest restore of a node that the watcher has accounted for.
-    pub(crate) fn restored_at_ms(&self, id: WatcherId) -> u64 {
-        self.watchers
-            .get(&id)
-            .map_or(0, |watcher| watcher.restored_at_ms)
     }
 
     /// Whether, as of its last plan, the watcher has received every change that was acknowledged

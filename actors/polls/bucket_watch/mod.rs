@@ -1,4 +1,7 @@
 //! Following all changes of a bucket, through the change logs of the nodes that hold it.
+//!
+//! One task for each watched bucket reads the heads of the nodes' logs into a table of watchers,
+//! and each [`BucketWatch`] reads the parts that concern it.
 
 mod core;
 #[cfg(test)]
@@ -25,9 +28,6 @@ use troupe_quorum::router::Router;
 use troupe_quorum::router::signals::Subscriber;
 use troupe_shard::{LogPage, LogPosition};
 
-// Runs a [`WatchTable`]: one task for each watched bucket reads the heads of the nodes' change
-// logs, and each [`BucketWatch`] reads the parts that concern it.
-
 /// One client's watch of a bucket. It names the items that changed, and holds no layout between two
 /// calls.
 pub struct BucketWatch {
@@ -48,7 +48,7 @@ pub struct BucketWatch {
 pub(crate) enum WatchStep {
     /// Changes may have been missed. A listing that begins now, together with the later steps,
     /// misses nothing.
-    Reset { is_lost: bool },
+    Reset,
     /// These items changed; there may be none. Read and deliver them, then call
     /// [`BucketWatch::delivered`].
     Changed(BTreeMap<PartitionKey, LoggedItems>),
@@ -110,15 +110,10 @@ enum LogSignals {
 }
 
 impl BucketWatch {
-    fn new(
-        watched: Arc<WatchedBucket>,
-        prefix: String,
-        positions: &[LogPosition],
-        restored_at_ms: u64,
-    ) -> BucketWatch {
+    fn new(watched: Arc<WatchedBucket>, prefix: String, positions: &[LogPosition]) -> BucketWatch {
         let wake = Arc::new(Notify::new());
         let mut state = watched.shared.state();
-        let id = state.table.add(prefix.clone(), positions, restored_at_ms);
+        let id = state.table.add(prefix.clone(), positions);
         state.wakers.insert(id, Arc::clone(&wake));
         drop(state);
         BucketWatch {
@@ -133,12 +128,7 @@ impl BucketWatch {
 
     /// A watch of the same partitions that begins with a reset.
     pub(crate) fn without_positions(&self) -> BucketWatch {
-        BucketWatch::new(
-            Arc::clone(&self.watched),
-            self.prefix.clone(),
-            &[],
-            self.restored_at_ms(),
-        )
+        BucketWatch::new(Arc::clone(&self.watched), self.prefix.clone(), &[])
     }
 
     /// The next step. Changes that were not reported as delivered are returned again.
@@ -154,11 +144,7 @@ impl BucketWatch {
             match plan {
                 WatchPlan::Wait => self.wake.notified().await,
                 WatchPlan::Unavailable => return Err(ReadError::Unavailable),
-                WatchPlan::Reset | WatchPlan::Lost => {
-                    return Ok(WatchStep::Reset {
-                        is_lost: plan == WatchPlan::Lost,
-                    });
-                }
+                WatchPlan::Reset => return Ok(WatchStep::Reset),
                 WatchPlan::Idle => return Ok(WatchStep::Idle),
                 WatchPlan::Read(logs) => break logs,
             }
@@ -194,7 +180,7 @@ impl BucketWatch {
         self.step_bytes = CHANGE_PAGE_BYTES_MAX;
         while changes.is_continuous && !changes.is_caught_up && bytes < bytes_max {
             match self.next_step().await? {
-                WatchStep::Reset { .. } => changes = LoggedChanges::default(),
+                WatchStep::Reset => changes = LoggedChanges::default(),
                 WatchStep::Idle => changes.is_caught_up = true,
                 WatchStep::Changed(changed) => {
                     for (partition, logged) in changed {
@@ -270,11 +256,6 @@ impl BucketWatch {
         self.watched.shared.state().table.positions(self.id)
     }
 
-    /// The latest restore of a node that the watch has accounted for.
-    pub(crate) fn restored_at_ms(&self) -> u64 {
-        self.watched.shared.state().table.restored_at_ms(self.id)
-    }
-
     /// Whether every change that was acknowledged before the watch began was delivered.
     pub(crate) fn is_caught_up(&self) -> bool {
         self.watched.shared.state().table.is_caught_up(self.id)
@@ -313,9 +294,8 @@ impl WatchedBuckets {
         bucket: BucketId,
         prefix: String,
         positions: &[LogPosition],
-        restored_at_ms: u64,
     ) -> BucketWatch {
-        BucketWatch::new(self.join(router, bucket), prefix, positions, restored_at_ms)
+        BucketWatch::new(self.join(router, bucket), prefix, positions)
     }
 
     fn join(&self, router: &Arc<Router>, bucket: BucketId) -> Arc<WatchedBucket> {

@@ -20,7 +20,6 @@ fn page(reached: LogPosition, keys: &[&str]) -> LogPage {
         changes: keys.iter().map(change).collect(),
         reached,
         is_end: true,
-        restored_at_ms: 0,
     }
 }
 
@@ -53,7 +52,7 @@ fn read(table: &mut WatchTable, id: WatcherId) {
 }
 
 fn idle_watcher(table: &mut WatchTable, prefix: &str) -> WatcherId {
-    let id = table.add(prefix.to_owned(), &[], 0);
+    let id = table.add(prefix.to_owned(), &[]);
     assert_eq!(table.plan(id), WatchPlan::Reset);
     read(table, id);
     assert_eq!(table.plan(id), WatchPlan::Idle);
@@ -106,7 +105,7 @@ fn a_change_that_arrives_during_a_delivery_is_read_next() {
 #[test]
 fn positions_in_the_logs_of_a_read_quorum_resume_and_fewer_do_not() {
     let mut table = table();
-    let resumed = table.add(String::new(), &[at(1, 4), at(2, 5), at(9, 6)], 0);
+    let resumed = table.add(String::new(), &[at(1, 4), at(2, 5), at(9, 6)]);
     assert_eq!(
         table.plan(resumed),
         WatchPlan::Read(vec![(node(1), at(1, 4)), (node(2), at(2, 5))])
@@ -183,11 +182,7 @@ fn a_layout_that_replaces_most_replicas_resets_its_watchers() {
 fn a_cursor_at_a_node_that_cannot_be_reached_is_kept_until_that_node_shows_another_log() {
     let mut table = table();
     table.unreachable(node(3));
-    let id = table.add(
-        String::new(),
-        &[at(1, 10), at(2, 10), at(30, 6), at(40, 7)],
-        0,
-    );
+    let id = table.add(String::new(), &[at(1, 10), at(2, 10), at(30, 6), at(40, 7)]);
     read(&mut table, id);
     assert_eq!(table.positions(id), [at(1, 10), at(2, 10), at(30, 6)]);
     table.advance_head(node(3), &gap(at(50, 0)));
@@ -238,40 +233,4 @@ fn a_watcher_that_has_read_ahead_of_this_node_is_not_behind_when_the_head_reache
     table.delivered(id, node(1), at(1, 10), &page(at(1, 12), &["a", "b"]));
     table.advance_head(node(1), &page(at(1, 12), &["b"]));
     assert_eq!(table.plan(id), WatchPlan::Idle);
-}
-
-#[test]
-fn a_history_is_lost_once_the_nodes_that_were_not_restored_are_no_read_quorum() {
-    let restore = |table: &mut WatchTable, number: u8, restored_at_ms| {
-        table.advance_head(
-            node(number),
-            &LogPage {
-                restored_at_ms,
-                ..page(at(number.into(), 10), &[])
-            },
-        )
-    };
-    let mut table = table();
-    let connected = idle_watcher(&mut table, "");
-    assert_eq!(restore(&mut table, 1, 100), [connected]);
-    assert_eq!(
-        table.plan(connected),
-        WatchPlan::Idle,
-        "the two others have every write"
-    );
-    restore(&mut table, 2, 200);
-    assert_eq!(
-        table.plan(connected),
-        WatchPlan::Idle,
-        "the first had recovered by then"
-    );
-    let returning = table.add(String::new(), &[at(7, 0), at(8, 0), at(9, 0)], 0);
-    assert_eq!(
-        table.plan(returning),
-        WatchPlan::Lost,
-        "although its logs have ended too"
-    );
-    assert_eq!(table.restored_at_ms(returning), 200);
-    let later = table.add(String::new(), &[at(7, 0), at(8, 0), at(9, 0)], 200);
-    assert_eq!(table.plan(later), WatchPlan::Reset);
 }

@@ -7,7 +7,8 @@
 
 use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
 use crate::bucket_watch::{BucketWatch, LoggedItems, WatchStep, WatchedBuckets};
-use crate::range_poll::{RangeChange, RangeChanges};
+use crate::range_poll::{ChangePages, PagePart};
+use crate::stamps::StampKeeper;
 use futures_util::future::{join, join_all};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,11 +17,12 @@ use troupe_base::limits::{
     CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_INDEX_BYTES_MAX, WATCH_PARTITIONS_AHEAD,
 };
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_causality::SeenMarker;
+use troupe_causality::{SeenMarker, Stamp};
+use troupe_control::layout::ShardSet;
 use troupe_quorum::ReadError;
 use troupe_quorum::index::{IndexEntry, IndexPages};
 use troupe_quorum::router::Router;
-use troupe_shard::{LogPosition, PollError};
+use troupe_shard::{LogId, LogPosition, PollError};
 use troupe_store::range::KeyRange;
 
 /// What a client has received of a bucket.
@@ -28,8 +30,8 @@ use troupe_store::range::KeyRange;
 pub struct BucketPosition {
     /// A cursor in the change log of each node.
     pub logs: Vec<LogPosition>,
-    /// The latest restore of a node that the client has been told of, or that has lost nothing.
-    pub restored_at_ms: u64,
+    /// Covers all that the client holds; `None` if that is nothing.
+    pub stamp: Option<Stamp>,
     /// While the bucket is being listed: the last partition that was sent, or nothing before the
     /// first. If only a part of it was sent, also the last sort key.
     pub listed_upto: Option<(String, Option<SortKey>)>,
@@ -47,15 +49,20 @@ pub struct BucketFeed {
     listing: Option<BucketListing>,
     is_listings_turn: bool,
     owes_ready: bool,
-    /// Whether the client has no position yet.
-    is_new: bool,
+    /// The reason that the next reset gives.
+    next_reset: ResetReason,
+    stamps: StampKeeper,
+    /// See [`BucketPosition::stamp`].
+    stamp: Option<Stamp>,
+    /// The logs that the watch had cursors in when the replicas were last asked about the stamp.
+    checked_logs: Vec<LogId>,
     emitted: Option<BucketPosition>,
 }
 
 struct ChangedItems {
     keys: BTreeMap<Partition, LoggedItems>,
     /// The reads of the first partitions, each with how many items it has returned.
-    reading: VecDeque<(RangeChanges, usize)>,
+    reading: VecDeque<(ChangePages, usize)>,
 }
 
 #[derive(Default)]
@@ -66,9 +73,9 @@ struct BucketListing {
     unmarked: UnmarkedBytes,
     next: VecDeque<Partition>,
     /// The read of the first of `next`, once it is that partition's turn.
-    reading: Option<RangeChanges>,
+    reading: Option<ChangePages>,
     /// The reads of the following ones, each with its first page.
-    ahead: BTreeMap<Partition, RangeChanges>,
+    ahead: BTreeMap<Partition, ChangePages>,
 }
 
 impl BucketListing {
@@ -77,7 +84,7 @@ impl BucketListing {
         &mut self,
         router: &Arc<Router>,
         first: &Partition,
-    ) -> Result<RangeChanges, ReadError> {
+    ) -> Result<ChangePages, ReadError> {
         if let Some(changes) = self.reading.take().or_else(|| self.ahead.remove(first)) {
             return Ok(changes);
         }
@@ -86,7 +93,7 @@ impl BucketListing {
         let begin = async |partition: &Partition| {
             let rest = keys_after(self.upto.1.as_ref().filter(|_| partition == first));
             let mut changes =
-                RangeChanges::new(router, partition, rest, SeenMarker::default()).await?;
+                ChangePages::new(router, partition, rest, SeenMarker::default()).await?;
             changes.read_ahead(bytes_max).await;
             Ok::<_, ReadError>((partition.clone(), changes))
         };
@@ -113,7 +120,7 @@ impl BucketFeed {
         let is_usable = position.listed_upto.as_ref().is_none_or(is_inside);
         let BucketPosition {
             logs,
-            restored_at_ms,
+            stamp,
             listed_upto,
         } = if is_usable {
             position
@@ -132,8 +139,14 @@ impl BucketFeed {
                 ..BucketListing::default()
             }
         };
+
+        let mut stamps = StampKeeper::new(&router, ShardSet::ALL);
+        if let Some(stamp) = &stamp {
+            stamps.add(ShardSet::ALL, stamp);
+        }
+
         BucketFeed {
-            watch: buckets.watch(&router, bucket, prefix.clone(), &logs, restored_at_ms),
+            watch: buckets.watch(&router, bucket, prefix.clone(), &logs),
             router,
             bucket,
             prefix,
@@ -143,7 +156,14 @@ impl BucketFeed {
                 .map(listing),
             is_listings_turn: false,
             owes_ready: true,
-            is_new: logs.is_empty(),
+            next_reset: if logs.is_empty() {
+                ResetReason::New
+            } else {
+                ResetReason::Expired
+            },
+            stamps,
+            stamp,
+            checked_logs: Vec::new(),
             emitted: None,
         }
     }
@@ -155,6 +175,8 @@ impl BucketFeed {
     ) -> Result<bool, ReadError> {
         if self.changed.is_none() && !(self.is_listings_turn && self.listing.is_some()) {
             let step = self.watch.next_step().await?;
+            self.check_stamp(&step).await?;
+
             if self.listing.is_none()
                 && self.watch.is_caught_up()
                 && std::mem::take(&mut self.owes_ready)
@@ -164,17 +186,8 @@ impl BucketFeed {
                 self.emit_position(emit);
             }
             match step {
-                WatchStep::Reset { is_lost } => {
-                    let reason = if is_lost {
-                        ResetReason::Lost
-                    } else {
-                        ResetReason::Expired
-                    };
-                    let reason = if std::mem::take(&mut self.is_new) {
-                        ResetReason::New
-                    } else {
-                        reason
-                    };
+                WatchStep::Reset => {
+                    let reason = std::mem::replace(&mut self.next_reset, ResetReason::Expired);
                     self.listing = Some(BucketListing::default());
                     emit(FeedEvent::Reset(None, reason, &self.position()));
                     self.owes_ready = true;
@@ -214,22 +227,52 @@ impl BucketFeed {
         Ok(false)
     }
 
+    /// A loss leaves no entry in a log, so the stamp is checked at each step, with or without items.
+    async fn check_stamp(&mut self, step: &WatchStep) -> Result<(), ReadError> {
+        if self.stamp.is_none() {
+            return Ok(());
+        }
+
+        // A node that has restarted has a new log.
+        let logs: Vec<LogId> = self.watch.positions().iter().map(|at| at.log).collect();
+        if logs != self.checked_logs {
+            self.stamps.ask_next_time();
+            self.checked_logs = logs;
+        }
+
+        let renewed = self.stamps.renew().await;
+        // The watch has moved its cursors for a reset that the client does not get now.
+        if renewed.is_err() && *step == WatchStep::Reset {
+            self.start_over();
+        }
+        self.stamp = Some(renewed?);
+        Ok(())
+    }
+
+    /// Makes the next event a reset.
+    fn start_over(&mut self) {
+        self.watch = self.watch.without_positions();
+        self.changed = None;
+        self.listing = None;
+    }
+
     /// Emits one page of the changed items.
     async fn emit_changed(
         &mut self,
         item_bytes_max: usize,
         emit: EmitEvent<'_, BucketPosition>,
     ) -> Result<(), ReadError> {
+        let mut position = self.position();
         let Some(changed) = &mut self.changed else {
             return Ok(());
         };
         if changed.reading.is_empty() {
             let next = changed.keys.iter().take(WATCH_PARTITIONS_AHEAD);
             let reads = next.map(|(partition, logged)| {
-                RangeChanges::of_keys(&self.router, partition, &logged.sort_keys)
+                ChangePages::of_keys(&self.router, partition, &logged.sort_keys)
             });
             // A later partition that cannot be read fails in its turn.
-            let mut reads: Vec<RangeChanges> = reads.map_while(Result::ok).collect();
+            let mut reads: Vec<ChangePages> = reads.map_while(Result::ok).collect();
             let bytes_max = PAGE_BYTES_MAX / reads.len().max(1);
             join_all(
                 reads
@@ -244,14 +287,21 @@ impl BucketFeed {
         if let Some((partition, logged)) = changed.keys.first_key_value() {
             let (mut changes, mut found) =
                 changed.reading.pop_front().ok_or(ReadError::Unavailable)?;
-            let mut on_change = |change: RangeChange<'_>| match change {
-                RangeChange::Item(sort_key, item) if item.sibling_count() > 0 => {
+            let mut on_part = |part: PagePart<'_>| match part {
+                PagePart::Stamp(stamp) => {
+                    position.stamp = Some(self.stamp.insert(stamp.clone()).clone());
+                    emit(FeedEvent::Position(&position));
+                }
+                PagePart::Item(sort_key, item) if item.sibling_count() > 0 => {
                     found += 1;
                     emit(FeedEvent::Item(partition, sort_key, item));
                 }
-                RangeChange::Item(..) | RangeChange::Marker(_) => {}
+                PagePart::Item(..) | PagePart::Marker(_) => {}
             };
-            let is_one_gone = match changes.next_page(item_bytes_max, &mut on_change).await {
+            let is_one_gone = match changes
+                .next_page(&mut self.stamps, item_bytes_max, &mut on_part)
+                .await
+            {
                 Ok(true) => found < logged.sort_keys.len(),
                 Err(ReadError::Poll(PollError::MarkerExpired)) => true,
                 unfinished @ (Ok(false) | Err(ReadError::TooLarge(_))) => {
@@ -298,7 +348,7 @@ impl BucketFeed {
             }
             Some(_) | None => Vec::new(),
         };
-        let position = self.position();
+        let mut position = self.position();
         let Some(listing) = &mut self.listing else {
             return Ok(());
         };
@@ -309,10 +359,12 @@ impl BucketFeed {
             return Ok(());
         };
         let mut changes = listing.take_read(&self.router, &partition).await?;
-        let mut on_change = |change: RangeChange<'_>| match change {
-            RangeChange::Item(sort_key, item)
-                if item.sibling_count() > 0 && !item.is_tombstone() =>
-            {
+        let mut on_part = |part: PagePart<'_>| match part {
+            PagePart::Stamp(stamp) => {
+                position.stamp = Some(self.stamp.insert(stamp.clone()).clone());
+                emit(FeedEvent::Position(&position));
+            }
+            PagePart::Item(sort_key, item) if item.sibling_count() > 0 && !item.is_tombstone() => {
                 emit(FeedEvent::Item(&partition, sort_key, item));
                 if let Some(sort_key) = listing.unmarked.add(sort_key, item) {
                     listing.upto = (partition.key.as_str().to_owned(), Some(sort_key));
@@ -323,9 +375,11 @@ impl BucketFeed {
                     }));
                 }
             }
-            RangeChange::Item(..) | RangeChange::Marker(_) => {}
+            PagePart::Item(..) | PagePart::Marker(_) => {}
         };
-        let is_last = changes.next_page(item_bytes_max, &mut on_change).await;
+        let is_last = changes
+            .next_page(&mut self.stamps, item_bytes_max, &mut on_part)
+            .await;
         if matches!(is_last, Ok(false) | Err(ReadError::TooLarge(_))) {
             listing.reading = Some(changes);
         }
@@ -371,7 +425,7 @@ impl BucketFeed {
         let listed_upto = self.listing.as_ref().map(|listing| listing.upto.clone());
         BucketPosition {
             logs: self.watch.positions(),
-            restored_at_ms: self.watch.restored_at_ms(),
+            stamp: self.stamp.clone(),
             listed_upto,
         }
     }
@@ -396,9 +450,13 @@ impl Feed for BucketFeed {
         match self.step(item_bytes_max, emit).await {
             // An item of a log is gone: its tombstone was collected before the client received it.
             Err(ReadError::Poll(PollError::MarkerExpired)) => {
-                self.watch = self.watch.without_positions();
-                self.changed = None;
-                self.listing = None;
+                self.start_over();
+                Ok(false)
+            }
+            Err(ReadError::Poll(PollError::MarkerLost)) => {
+                self.next_reset = ResetReason::Lost;
+                self.stamp = None;
+                self.start_over();
                 Ok(false)
             }
             is_last => is_last,
@@ -433,7 +491,7 @@ impl Feed for BucketFeed {
                 .iter()
                 .flat_map(|listing| listing.ahead.values()),
         );
-        let ahead = reads.map(RangeChanges::bytes_ahead);
+        let ahead = reads.map(ChangePages::bytes_ahead);
         changed
             .chain(listed)
             .map(|key| CHANGE_BYTES_FIXED + key.len())

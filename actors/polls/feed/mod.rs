@@ -35,7 +35,7 @@ pub enum FeedEvent<'a, P> {
     /// The copy has every write that was acknowledged before the feed began. It is repeated after a
     /// reset or a pruning.
     Ready,
-    /// Covers all events so far.
+    /// Covers all events so far. Its stamp also covers the items up to the next position.
     Position(&'a P),
 }
 

@@ -13,7 +13,8 @@
 use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
 use crate::poll::ReadSetSubscription;
 use crate::poll::core::Event;
-use crate::range_poll::{RangeChange, RangeChanges, marker_renewal};
+use crate::range_poll::{ChangePages, PagePart, marker_renewal};
+use crate::stamps::StampKeeper;
 use futures_util::future::join_all;
 use std::cell::Cell;
 use std::pin::pin;
@@ -25,8 +26,9 @@ use troupe_base::change_signal::ChangeListener;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, Partition, PartitionHash, SortKey};
 use troupe_base::limits::{PAGE_BYTES_MAX, WATCH_MARKER_RENEWAL_S, WATCH_PARTITIONS_AHEAD};
+use troupe_base::mutation;
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_causality::{Item, SeenMarker};
+use troupe_causality::{SeenMarker, Stamp};
 use troupe_quorum::ReadError;
 use troupe_quorum::router::Router;
 use troupe_shard::{PollError, Watched};
@@ -43,12 +45,14 @@ pub struct PartitionPosition {
     pub seen: SeenMarker,
     /// The marker of a read that has not ended, and the last key that it covers.
     pub unfinished: Option<(SeenMarker, Option<SortKey>)>,
+    /// Together they cover all that the client holds. It may bring several, and gets one back.
+    pub stamps: Vec<Stamp>,
 }
 
 /// What a client holds of a partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Stage {
-    /// Anything, so it needs a reset.
+    /// The client has sent no position, so the feed begins with a reset.
     #[default]
     Unknown,
     /// What it has received since a reset.
@@ -64,6 +68,7 @@ pub struct PartitionsFeed {
     router: Arc<Router>,
     layout_changes: ChangeListener,
     partitions: Vec<WatchedPartition>,
+    stamps: StampKeeper,
     /// Whether the client keeps its copy when its marker has expired, and is told which items still
     /// exist.
     prunes: bool,
@@ -79,8 +84,6 @@ pub struct PartitionsFeed {
 struct WatchedPartition {
     partition: Partition,
     position: PartitionPosition,
-    /// Whether this feed has just reset it, so that no restore can lie between.
-    is_reset: bool,
     subscribed: Option<ReadSetSubscription>,
     /// The replicas of its last read.
     readers: Vec<NodeId>,
@@ -109,27 +112,21 @@ impl WatchedPartition {
             stage,
             seen,
             unfinished,
+            ..
         } = &self.position;
-        if let Some((marker, _)) = unfinished {
-            self.check(
-                router,
-                if prunes {
-                    marker.lasting()
-                } else {
-                    marker.clone()
-                },
-            )
-            .await?;
+        // The first part of a read ends with its own marker, which may have expired too.
+        if !prunes && let Some((marker, _)) = unfinished {
+            ChangePages::new(router, &self.partition, KeyRange::all(), marker.clone()).await?;
         }
-        let is_reset = std::mem::take(&mut self.is_reset);
+
         let seen = match stage {
             Stage::Following | Stage::Pruning(Some(_)) => seen.clone(),
-            Stage::Listing if is_reset || unfinished.is_some() => SeenMarker::default(),
-            Stage::Unknown | Stage::Listing | Stage::Pruning(None) => seen.lasting(),
+            Stage::Pruning(None) => seen.lasting(),
+            Stage::Unknown | Stage::Listing => SeenMarker::default(),
         };
         let rest = keys_after(unfinished.as_ref().and_then(|(_, upto)| upto.as_ref()));
         let began = router.shards().time().now().earliest;
-        let mut changes = RangeChanges::new(router, &self.partition, rest, seen).await?;
+        let mut changes = ChangePages::new(router, &self.partition, rest, seen).await?;
         changes.read_ahead(bytes_max).await;
         let is_continued = unfinished.is_some();
         self.reading = Some(Box::new(Reading {
@@ -141,31 +138,26 @@ impl WatchedPartition {
         Ok(())
     }
 
-    /// Fails if the replicas refuse `marker`.
-    async fn check(&self, router: &Arc<Router>, marker: SeenMarker) -> Result<(), ReadError> {
-        RangeChanges::new(router, &self.partition, KeyRange::all(), marker)
-            .await
-            .map(drop)
-    }
-
     fn is_pruning(&self) -> bool {
         matches!(self.position.stage, Stage::Pruning(_))
     }
 
-    fn reset(&mut self, router: &Router) {
-        let seen = SeenMarker::default().issued_at(router.shards().time().now().earliest);
-        self.position = PartitionPosition {
-            stage: Stage::Listing,
-            seen,
-            unfinished: None,
-        };
-        self.is_reset = true;
+    fn reset(&mut self, router: &Router, reason: ResetReason) {
+        let now = router.shards().time().now().earliest;
+        self.position.stage = Stage::Listing;
+        self.position.seen = SeenMarker::default().issued_at(now);
+        self.position.unfinished = None;
         self.is_due = true;
+
+        // After an expiry the client holds its old copy until the listing has ended.
+        if reason == ResetReason::Lost {
+            self.position.stamps.clear();
+        }
     }
 }
 
 struct Reading {
-    changes: RangeChanges,
+    changes: ChangePages,
     began: WallMs,
     /// Whether an earlier read has emitted the first keys.
     is_continued: bool,
@@ -185,7 +177,6 @@ impl PartitionsFeed {
                 || !is_on(Mutation::ReadyBeforeTheResumedPartitions),
             partition,
             position,
-            is_reset: false,
             subscribed: None,
             readers: Vec::new(),
             reading: None,
@@ -195,7 +186,18 @@ impl PartitionsFeed {
         // partition.
         partitions
             .sort_by_key(|watched| watched.position.unfinished.is_none() && !watched.is_pruning());
+
+        let shards = partitions.iter().map(|watched| watched.partition.shard());
+        let mut stamps = StampKeeper::new(&router, shards.collect());
+        for watched in &partitions {
+            let shard = [watched.partition.shard()].into_iter().collect();
+            for stamp in &watched.position.stamps {
+                stamps.add(shard, stamp);
+            }
+        }
+
         PartitionsFeed {
+            stamps,
             renews_at: next_renewal(&router),
             router,
             layout_changes,
@@ -244,19 +246,46 @@ impl PartitionsFeed {
             marker,
         } = &mut *reading;
         let is_listing = self.partitions[at].position.stage == Stage::Listing;
-        let mut on_change = |change: RangeChange<'_>| match change {
-            RangeChange::Marker(next) => {
+
+        let partitions = &mut self.partitions;
+        let mut owes_stamp = false;
+        let mut on_part = |part: PagePart<'_>| match part {
+            PagePart::Stamp(stamp) => {
+                set_stamp(partitions, stamp);
+                owes_stamp = true;
+                mutation!(ItemsSentBeforeTheirStamp => owes_stamp = false);
+            }
+            PagePart::Marker(next) => {
                 *marker = next.issued_at(*began);
-                if let Some((first, _)) = &self.partitions[at].position.unfinished
-                    && !is_on(Mutation::ContinuedReadCoversItsBeginning)
-                {
+                if let Some((first, _)) = &partitions[at].position.unfinished {
                     *marker = first.meet(marker);
                 }
+                mutation!(ContinuedReadCoversItsBeginning => *marker = next.issued_at(*began));
             }
-            RangeChange::Item(_, item) if is_listing && item.is_tombstone() => {}
-            RangeChange::Item(sort_key, item) => self.emit_item(at, marker, sort_key, item, emit),
+            PagePart::Item(_, item) if is_listing && item.is_tombstone() => {}
+            PagePart::Item(sort_key, item) => {
+                // A listing skips tombstones. Only its marker can report the deletion of an item
+                // that it has emitted.
+                if is_listing {
+                    let unfinished = &mut partitions[at].position.unfinished;
+                    unfinished.get_or_insert_with(|| (marker.clone(), None));
+                }
+                // The connection may break right after the item.
+                if std::mem::take(&mut owes_stamp) {
+                    emit(FeedEvent::Position(&positions(partitions)));
+                }
+
+                emit(FeedEvent::Item(&partitions[at].partition, sort_key, item));
+                if let Some(upto) = self.unmarked.add(sort_key, item) {
+                    partitions[at].position.unfinished = Some((marker.clone(), Some(upto)));
+                    emit(FeedEvent::Position(&positions(partitions)));
+                }
+            }
         };
-        let is_last = changes.next_page(item_bytes_max, &mut on_change).await;
+        let is_last = changes
+            .next_page(&mut self.stamps, item_bytes_max, &mut on_part)
+            .await;
+
         let watched = &mut self.partitions[at];
         match is_last {
             Ok(true) => {
@@ -278,37 +307,6 @@ impl PartitionsFeed {
         is_last.map(drop)
     }
 
-    /// Emits an item of the read that will end with `marker`, and the positions that are due.
-    fn emit_item(
-        &mut self,
-        at: usize,
-        marker: &SeenMarker,
-        sort_key: &str,
-        item: &Item<'_>,
-        emit: EmitEvent<'_, PartitionPositions>,
-    ) {
-        // A listing skips tombstones. Only its marker can report the deletion of an item that it
-        // has emitted.
-        if let PartitionPosition {
-            stage: Stage::Listing,
-            unfinished: unfinished @ None,
-            ..
-        } = &mut self.partitions[at].position
-        {
-            *unfinished = Some((marker.clone(), None));
-            emit(FeedEvent::Position(&self.position()));
-        }
-        emit(FeedEvent::Item(
-            &self.partitions[at].partition,
-            sort_key,
-            item,
-        ));
-        if let Some(upto) = self.unmarked.add(sort_key, item) {
-            self.partitions[at].position.unfinished = Some((marker.clone(), Some(upto)));
-            emit(FeedEvent::Position(&self.position()));
-        }
-    }
-
     /// Names the items of the partition's next page.
     async fn prune(
         &mut self,
@@ -317,41 +315,39 @@ impl PartitionsFeed {
         item_bytes_max: usize,
         emit: EmitEvent<'_, PartitionPositions>,
     ) -> Result<(), ReadError> {
-        let watched = &mut self.partitions[at];
+        let partition = self.partitions[at].partition.clone();
         let rest = keys_after(after.as_ref());
-        let mut items = RangeChanges::new(
-            &self.router,
-            &watched.partition,
-            rest,
-            SeenMarker::default(),
-        )
-        .await?;
+        let mut items =
+            ChangePages::new(&self.router, &partition, rest, SeenMarker::default()).await?;
         let mut kept = Vec::new();
         let mut upto = None;
         while upto.is_none() {
-            let mut on_change = |change: RangeChange<'_>| {
-                if let RangeChange::Item(sort_key, item) = change {
+            let mut on_part = |part: PagePart<'_>| match part {
+                PagePart::Stamp(stamp) => set_stamp(&mut self.partitions, stamp),
+                PagePart::Marker(_) => {}
+                PagePart::Item(sort_key, item) => {
                     kept.extend((!item.is_tombstone()).then(|| sort_key.to_owned()));
                     upto = SortKey::new(sort_key).ok();
                 }
             };
-            if items.next_page(item_bytes_max, &mut on_change).await? {
+            if items
+                .next_page(&mut self.stamps, item_bytes_max, &mut on_part)
+                .await?
+            {
                 upto = None;
                 break;
             }
         }
-        // What a restore has removed was not deleted.
-        watched
-            .check(&self.router, watched.position.seen.lasting())
-            .await?;
-        let partition = &watched.partition.key;
+
+        // The client sees deletions, so their stamp goes first.
+        emit(FeedEvent::Position(&self.position()));
         emit(FeedEvent::Prune {
-            partition,
+            partition: &partition.key,
             after: after.as_ref(),
             upto: upto.as_ref(),
             kept: &kept,
         });
-        watched.position.stage = if upto.is_some() {
+        self.partitions[at].position.stage = if upto.is_some() {
             Stage::Pruning(upto)
         } else {
             Stage::Following
@@ -370,7 +366,7 @@ impl PartitionsFeed {
         let range = at.map_or(0..self.partitions.len(), |at| at..at + 1);
         self.partitions[range]
             .iter_mut()
-            .for_each(|watched| watched.reset(&self.router));
+            .for_each(|watched| watched.reset(&self.router, reason));
         emit(FeedEvent::Reset(
             at.map(|at| &self.partitions[at].partition.key),
             reason,
@@ -380,14 +376,21 @@ impl PartitionsFeed {
         self.owes_position = true;
     }
 
+    /// Resets the partitions that the last check of the stamps has found lost.
+    fn reset_lost(&mut self, emit: EmitEvent<'_, PartitionPositions>) {
+        let lost = self.stamps.lost();
+        for at in 0..self.partitions.len() {
+            let watched = &mut self.partitions[at];
+            // A page that was read ahead may be from before the loss.
+            watched.reading = None;
+            if lost.contains(watched.partition.shard()) && !watched.position.stamps.is_empty() {
+                self.reset(Some(at), ResetReason::Lost, emit);
+            }
+        }
+    }
+
     fn position(&self) -> PartitionPositions {
-        let known = self
-            .partitions
-            .iter()
-            .filter(|watched| watched.position.stage != Stage::Unknown);
-        known
-            .map(|watched| (watched.partition.hash, watched.position.clone()))
-            .collect()
+        positions(&self.partitions)
     }
 
     fn first_due(&self) -> Option<usize> {
@@ -450,10 +453,9 @@ impl Feed for PartitionsFeed {
                     self.read(at, item_bytes_max, emit).await
                 }
             };
-            match done {
-                Err(ReadError::Poll(PollError::MarkerLost)) => {
-                    self.reset(Some(at), ResetReason::Lost, emit);
-                }
+
+            match self.stamps.loss_before_expiry(done).await {
+                Err(ReadError::Poll(PollError::MarkerLost)) => self.reset_lost(emit),
                 Err(ReadError::Poll(PollError::MarkerExpired)) if self.prunes => {
                     self.partitions[at].position.stage = Stage::Pruning(None);
                     self.owes_ready = true;
@@ -497,6 +499,21 @@ impl Feed for PartitionsFeed {
     fn pending_bytes(&self) -> usize {
         let reads = self.partitions.iter().flat_map(|watched| &watched.reading);
         reads.map(|reading| reading.changes.bytes_ahead()).sum()
+    }
+}
+
+fn positions(partitions: &[WatchedPartition]) -> PartitionPositions {
+    partitions
+        .iter()
+        .filter(|watched| watched.position.stage != Stage::Unknown)
+        .map(|watched| (watched.partition.hash, watched.position.clone()))
+        .collect()
+}
+
+/// One stamp stands for all partitions, which keeps the event id short.
+fn set_stamp(partitions: &mut [WatchedPartition], stamp: &Stamp) {
+    for watched in partitions {
+        watched.position.stamps = vec![stamp.clone()];
     }
 }
 

@@ -11,7 +11,6 @@ use troupe_base::ids::{NodeId, SortKey, WriterId};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::SeenMarker;
-use troupe_control::layout::ReplicaSet;
 use troupe_quorum::page::ChangedKeys;
 use troupe_shard::{Changes, PollError, Since};
 
@@ -78,29 +77,7 @@ impl ReplicaChanges {
 }
 
 /// A replica's report, or why it refuses the marker.
-pub type Report = (NodeId, Result<ReplicaChanges, PollError>);
-
-/// The replicas' changes, if the marker can be served. A restored replica has cost the client
-/// nothing if the others that answered meet every write quorum. It is then read like one that does
-/// not recognise the marker.
-///
-/// # Errors
-/// [`PollError::MarkerLost`] outranks any other.
-pub fn judge(reports: Vec<Report>, set: &ReplicaSet) -> Result<Vec<ReplicaChanges>, PollError> {
-    let intact = reports.iter().filter(|report| !is_lost(report)).count();
-    if intact < reports.len() && intact + set.write_quorum <= set.nodes.len() {
-        return Err(PollError::MarkerLost);
-    }
-    let changes = |report: Report| match is_lost(&report) {
-        true => Ok(ReplicaChanges::unreported(report.0, RowsSince::Everything)),
-        false => report.1,
-    };
-    reports.into_iter().map(changes).collect()
-}
-
-pub(super) fn is_lost(report: &Report) -> bool {
-    report.1 == Err(PollError::MarkerLost)
-}
+pub type Report = Result<ReplicaChanges, PollError>;
 
 /// The keys that changed at any replica, and the key up to which that list is complete (`None`: to
 /// the end).

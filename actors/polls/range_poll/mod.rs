@@ -2,11 +2,15 @@
 
 pub mod core;
 pub mod marker;
+mod stamped;
 #[cfg(test)]
 mod tests;
 
+pub use stamped::{RangeChange, RangeChanges};
+
 use self::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, PollQuorums, ReplicaRepair};
-use self::marker::{ReplicaChanges, Report, RowsSince, is_lost, judge};
+use self::marker::{ReplicaChanges, Report, RowsSince};
+use crate::stamps::StampKeeper;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::borrow::Cow;
@@ -18,9 +22,10 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::limits::EXPIRY_UNIX_MS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_causality::{Expiry, Item, SeenMarker};
+use troupe_causality::{Expiry, Item, SeenMarker, Stamp};
 use troupe_control::layout::Layout;
 use troupe_quorum::ReadError;
+use troupe_quorum::history::{self, HistoryQuery};
 use troupe_quorum::local_replica::{self, PageRequest};
 use troupe_quorum::message::{
     AwaitedState, ChangedKeysAnswer, ChangesAnswer, Message, WireHash, WireRange, WireSelection,
@@ -80,7 +85,7 @@ impl PollVerdict {
 
 /// A read of what changed in a range. It holds no layout between two pages, and follows layout
 /// changes.
-pub struct RangeChanges {
+pub(crate) struct ChangePages {
     router: Arc<Router>,
     partition: Partition,
     state: State,
@@ -100,23 +105,25 @@ enum State {
     Quorum(Box<ChangesRead>),
 }
 
-/// What [`RangeChanges`] emits: first the marker, then the items.
+/// What [`ChangePages`] emits for each page, in this order.
 #[derive(Clone, Copy, Debug)]
-pub enum RangeChange<'a> {
-    /// The client's next seen marker. It is valid once the client has received all items.
+pub(crate) enum PagePart<'a> {
+    /// Covers this page and all earlier ones.
+    Stamp(&'a Stamp),
+    /// On the first page: the next seen marker. It is valid once the client has all items.
     Marker(&'a SeenMarker),
     /// An item that the client has not seen, in key order. It may be a tombstone.
     Item(&'a str, &'a Item<'a>),
 }
 
-impl RangeChanges {
+impl ChangePages {
     /// Starts to read what changed in `rest` since `seen`.
-    pub async fn new(
+    pub(crate) async fn new(
         router: &Arc<Router>,
         partition: &Partition,
         rest: KeyRange,
         seen: SeenMarker,
-    ) -> Result<RangeChanges, ReadError> {
+    ) -> Result<ChangePages, ReadError> {
         let layout = router.layout();
         let state = if router.is_sole(&layout, partition.shard()) {
             let changes = router
@@ -132,7 +139,7 @@ impl RangeChanges {
             // Boxed, so that a waiting poll does not carry the memory for it.
             State::Quorum(Box::pin(start(router, &layout, partition, rest, seen)).await?)
         };
-        Ok(RangeChanges::of(router, partition, state))
+        Ok(ChangePages::of(router, partition, state))
     }
 
     /// A read as if every replica had reported `keys` as its changes. They are read at every
@@ -142,7 +149,7 @@ impl RangeChanges {
         router: &Arc<Router>,
         partition: &Partition,
         keys: &BTreeSet<SortKey>,
-    ) -> Result<RangeChanges, ReadError> {
+    ) -> Result<ChangePages, ReadError> {
         let layout = router.layout();
         let shard = partition.shard();
         let rest = KeyRange::all();
@@ -176,12 +183,12 @@ impl RangeChanges {
                 quorums,
             )))
         };
-        Ok(RangeChanges::of(router, partition, state))
+        Ok(ChangePages::of(router, partition, state))
     }
 
-    fn of(router: &Arc<Router>, partition: &Partition, state: State) -> RangeChanges {
+    fn of(router: &Arc<Router>, partition: &Partition, state: State) -> ChangePages {
         let router = Arc::clone(router);
-        RangeChanges {
+        ChangePages {
             router,
             partition: partition.clone(),
             state,
@@ -191,7 +198,7 @@ impl RangeChanges {
     }
 
     /// The replicas that were read, at which a poller subscribes.
-    pub fn readers(&self) -> Vec<NodeId> {
+    pub(crate) fn readers(&self) -> Vec<NodeId> {
         match &self.state {
             State::Sole { .. } => Vec::new(),
             State::Quorum(read) => read.readers(),
@@ -199,7 +206,7 @@ impl RangeChanges {
     }
 
     /// Reads the next page from other nodes, within `bytes_max`, and keeps it for
-    /// [`RangeChanges::next_page`].
+    /// [`ChangePages::next_page`].
     pub(crate) async fn read_ahead(&mut self, bytes_max: usize) {
         let State::Quorum(read) = &mut self.state else {
             return;
@@ -230,33 +237,35 @@ impl RangeChanges {
     ///
     /// # Errors
     /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`. [`ReadError::Time`] if it
-    /// may have expired.
-    pub async fn next_page(
+    /// may have expired. Those of [`StampKeeper::renew`].
+    pub(crate) async fn next_page(
         &mut self,
+        stamps: &mut StampKeeper,
         item_bytes_max: usize,
-        emit: &mut (dyn FnMut(RangeChange<'_>) + Send),
+        emit: &mut (dyn FnMut(PagePart<'_>) + Send),
     ) -> Result<bool, ReadError> {
         let now = self.router.shards().time().now();
         let mut checked = Ok(());
-        let emit = &mut |change: RangeChange<'_>| {
-            if let RangeChange::Item(_, item) = change {
+        let emit = &mut |change: PagePart<'_>| {
+            if let PagePart::Item(_, item) = change {
                 checked = checked.and(item.check_unexpired(now));
             }
             if checked.is_ok() {
                 emit(change);
             }
         };
-        let is_last = self.read_page(item_bytes_max, emit).await;
+        let is_last = self.read_page(stamps, item_bytes_max, emit).await;
         checked?;
         is_last
     }
 
     async fn read_page(
         &mut self,
+        stamps: &mut StampKeeper,
         item_bytes_max: usize,
-        emit: &mut (dyn FnMut(RangeChange<'_>) + Send),
+        emit: &mut (dyn FnMut(PagePart<'_>) + Send),
     ) -> Result<bool, ReadError> {
-        let RangeChanges {
+        let ChangePages {
             router,
             partition,
             state,
@@ -274,14 +283,18 @@ impl RangeChanges {
                     local_replica::fetch_items(shards, partition.hash, readers, budget)
                         .done()
                         .await?;
+
+                    let stamp = stamps.renew().await?;
                     let snapshot = shards.store().snapshot()?;
+                    emit(PagePart::Stamp(&stamps.with_own_progress(stamp)));
+
                     // The marker comes first, but not from a read that has to be repeated.
                     let mut marker =
-                        (!*has_emitted_marker).then_some(RangeChange::Marker(&reader.marker));
+                        (!*has_emitted_marker).then_some(PagePart::Marker(&reader.marker));
                     let on_item = &mut |key: &str, item: &Item<'_>| {
                         marker.take().into_iter().for_each(&mut *emit);
                         rest.pass(key);
-                        emit(RangeChange::Item(key, item));
+                        emit(PagePart::Item(key, item));
                     };
                     let items = &mut reader.items;
                     let hash = partition.hash;
@@ -323,16 +336,19 @@ impl RangeChanges {
                         Some(page) => (*page)?,
                         None => Box::pin(quorum_page(router, partition, read, limits)).await?,
                     };
+                    let stamp = stamps.renew().await?;
+                    emit(PagePart::Stamp(&stamp));
+
                     let now = router.shards().time().now();
                     page.items
                         .iter_mut()
                         .for_each(|(_, item)| _ = item.expire(now));
                     if !std::mem::replace(has_emitted_marker, true) {
-                        emit(RangeChange::Marker(&read.marker()));
+                        emit(PagePart::Marker(&read.marker()));
                     }
                     page.items
                         .iter()
-                        .for_each(|(key, item)| emit(RangeChange::Item(key, item)));
+                        .for_each(|(key, item)| emit(PagePart::Item(key, item)));
                     return Ok(page.is_last);
                 }
             }
@@ -390,24 +406,16 @@ async fn start(
             .shards()
             .changes(partition.hash, range.clone(), seen.clone())
             .await;
-        replicas.insert(
-            0,
-            (own, changes.map(|changes| ReplicaChanges::of(own, changes))),
-        );
+        replicas.insert(0, changes.map(|changes| ReplicaChanges::of(own, changes)));
     }
-    // A slow replica may yet show that a restore has lost nothing.
-    while replicas.iter().any(is_lost)
-        && let Some(answer) = pending.next().await
-    {
-        replicas.extend(answer);
-    }
+
     if replicas.len() < needed {
         return Err(ReadError::Unavailable);
     }
     Ok(Box::new(ChangesRead::new(
         range,
         seen,
-        judge(replicas, &quorums.read)?,
+        replicas.into_iter().collect::<Result<_, _>>()?,
         quorums,
     )))
 }
@@ -439,14 +447,14 @@ async fn own_change(
 }
 
 /// `None` if the replica fails or may not vote.
-fn remote_changes(
-    router: &Router,
+fn remote_changes<'r>(
+    router: &'r Router,
     node: NodeId,
     partition: &Partition,
     range: &KeyRange,
     seen: &SeenMarker,
     awaited: Option<AwaitedState<'_>>,
-) -> impl Future<Output = Option<Report>> + use<> {
+) -> impl Future<Output = Option<Report>> + use<'r> {
     let partition = partition.hash.0;
     let marker = seen.seen.clone();
     let answer = router.ask(
@@ -463,22 +471,22 @@ fn remote_changes(
         let answer = ChangesAnswer::decode(&body)
             .ok()
             .filter(|answer| answer.may_vote)?;
+        router.history().hear(node, answer.progress);
+
         let since = match answer.since {
             WireSince::Everything => RowsSince::Everything,
             WireSince::Recent(keys) => {
                 RowsSince::Recent(keys.into_iter().map(Into::into).collect())
             }
             WireSince::Unseen => RowsSince::Unseen,
-            WireSince::Expired => return Some((node, Err(PollError::MarkerExpired))),
-            WireSince::Lost => return Some((node, Err(PollError::MarkerLost))),
+            WireSince::Expired => return Some(Err(PollError::MarkerExpired)),
         };
         let changes = ReplicaChanges {
             reach: answer.reach,
             ..ReplicaChanges::unreported(node, since)
         };
-        Some((
-            node,
-            Ok(changes.with_hashes(answer.hashes.into_iter().map(|hash| hash.0))),
+        Some(Ok(
+            changes.with_hashes(answer.hashes.into_iter().map(|hash| hash.0))
         ))
     }
 }
@@ -613,6 +621,10 @@ async fn store_page(
             else => break,
         }
     }
+
+    // The stamp must cover the repairs, and their answers do not say how far the stores have come.
+    let query = &HistoryQuery::default();
+    join_all(stored.iter().map(|node| history::ask(router, *node, query))).await;
     stored
 }
 

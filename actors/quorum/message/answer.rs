@@ -8,11 +8,13 @@
 //! partitions     shards that may not vote [varint] instead of one bool ‖ upto 0 | 1 key ‖ [(key, counters, digest u64 LE)]
 //! subscribe      0 subscribed | 1 too many | 2 stopping
 //! changes        marker's pair 0 | 1 (writer, time) ‖ 0 everything | 1 [key] | 2 as the rows say | 3 marker expired ‖ [hash u64 LE]
+//!                pages and changes end with: running timeline ‖ last change's timeline ‖ position
 //! changed keys   no vote ‖ upto 0 | 1 key ‖ [key]
 //! change log     no vote ‖ continuous bool ‖ [(partition key, sort key)] ‖ log ‖ offset ‖ end bool
 //! ```
 
 use super::{MessageError, RegisterAnswer, WireHash, WriteAnswer, decode, encode};
+use crate::history::StoreProgress;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::WriterId;
@@ -98,6 +100,8 @@ pub struct PageAnswer<'a> {
     /// A page for each query, as far as the limits allow.
     #[serde(borrow)]
     pub rows: PageRows<'a>,
+    /// For the stamp of a follower that receives these items.
+    pub progress: StoreProgress,
 }
 
 /// The last key that a replica scanned, unless it scanned the whole selection; and the rows in the
@@ -167,6 +171,8 @@ pub struct ChangesAnswer<'a> {
     /// The state hashes of the first keys of [`WireSince::Recent`], from a snapshot that contains
     /// `reach`. Zero without a row.
     pub hashes: Vec<WireHash>,
+    /// For the stamp of a follower that receives these items.
+    pub progress: StoreProgress,
 }
 
 /// Where the changes since a marker are.
@@ -180,8 +186,6 @@ pub enum WireSince<'a> {
     Unseen,
     /// A tombstone that the client has not seen was collected.
     Expired,
-    /// A restore may have undone what the client has seen.
-    Lost,
 }
 
 /// A shard clock.

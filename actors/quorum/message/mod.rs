@@ -25,6 +25,7 @@ pub use answer::{
 use self::transaction::{
     Idempotency, ItemOperation, OutcomePool, TakeKind, TakeQuery, Transaction, TransactionBody,
 };
+use crate::history::HistoryQuery;
 use crate::page::Selection;
 use crate::page::items::PageQuery;
 use serde::{Deserialize, Serialize};
@@ -35,9 +36,9 @@ use troupe_base::ids::{
     WriterId,
 };
 use troupe_base::limits::{
-    CHANGE_PAGE_BYTES_MAX, CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
-    QUOTA_PAGE_ROWS, REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT, SORT_KEY_BYTES_MAX,
-    TOKEN_WRITERS_MAX,
+    CHANGE_PAGE_BYTES_MAX, CONDITIONAL_ITEMS_MAX, HISTORY_ENTRIES_MAX, MARKER_PAIRS_MAX,
+    PAGE_BYTES_MAX, PAGE_ITEMS_MAX, QUOTA_PAGE_ROWS, REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
+    SORT_KEY_BYTES_MAX, TOKEN_WRITERS_MAX,
 };
 use troupe_causality::{Context, Value};
 use troupe_control::Revocation;
@@ -233,6 +234,8 @@ pub enum Message<'a> {
     OutcomeBytes { pool: OutcomePool },
     /// One-way: a revocation that a write quorum has stored.
     Revoked(Box<Revocation>),
+    /// Asks what the receiver vouches for. Answered by a [`crate::history::HistoryAnswer`].
+    History(Box<HistoryQuery>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -352,6 +355,7 @@ impl<'a> Message<'a> {
             | Message::HoldBatches { .. }
             | Message::RangeTotals { .. }
             | Message::OutcomeBytes { .. }
+            | Message::History(_)
             | Message::Changes { .. } => None,
         }
     }
@@ -409,6 +413,9 @@ impl<'a> Message<'a> {
             ),
             Message::Changes { marker, .. } => {
                 within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker")
+            }
+            Message::History(query) => {
+                within(query.changes.len() <= HISTORY_ENTRIES_MAX, "changes")
             }
             Message::ChangeLog { bytes_max, .. } => {
                 within(*bytes_max <= CHANGE_PAGE_BYTES_MAX as u32, "bytes")

@@ -1,5 +1,6 @@
 use super::transaction::ItemAction;
 use super::{decode, encode, *};
+use crate::history::StoreProgress;
 use crate::page::Selection;
 use proptest::prelude::*;
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
@@ -251,6 +252,7 @@ fn the_bytes_of_answers_never_change() {
         "010002ac02"
     );
     let page = |omitted, rows| PageAnswer {
+        progress: StoreProgress::default(),
         may_vote: true,
         clock: clock(),
         omitted,
@@ -270,10 +272,10 @@ fn the_bytes_of_answers_never_change() {
     );
     assert_eq!(
         hex::encode(hashes.encode()),
-        "0101010201050000000000000001010001016b0500000000000000"
+        "0101010201050000000000000001010001016b0500000000000000000000"
     );
     let larger = page(None, PageRows::TooLarge(300));
-    assert_eq!(hex::encode(larger.encode()), "010101020002ac02");
+    assert_eq!(hex::encode(larger.encode()), "010101020002ac02000000");
     let counters = PartitionCounters {
         entries: 1,
         conflicts: 2,
@@ -300,6 +302,7 @@ fn the_bytes_of_answers_never_change() {
     );
     assert_eq!(hex::encode(SubscribeAnswer::Stopping.encode()), "02");
     let changes = |since| ChangesAnswer {
+        progress: StoreProgress::default(),
         may_vote: true,
         reach: Some((WriterId(1), 2)),
         since,
@@ -307,7 +310,7 @@ fn the_bytes_of_answers_never_change() {
     };
     assert_eq!(
         hex::encode(changes(WireSince::Everything).encode()),
-        "010101020000"
+        "010101020000000000"
     );
     let recent = ChangesAnswer {
         hashes: vec![WireHash(5)],
@@ -315,19 +318,15 @@ fn the_bytes_of_answers_never_change() {
     };
     assert_eq!(
         hex::encode(recent.encode()),
-        "010101020101016b010500000000000000"
+        "010101020101016b010500000000000000000000"
     );
     assert_eq!(
         hex::encode(changes(WireSince::Unseen).encode()),
-        "010101020200"
+        "010101020200000000"
     );
     assert_eq!(
         hex::encode(changes(WireSince::Expired).encode()),
-        "010101020300"
-    );
-    assert_eq!(
-        hex::encode(changes(WireSince::Lost).encode()),
-        "010101020400"
+        "010101020300000000"
     );
     assert_eq!(
         hex::encode(

@@ -327,12 +327,12 @@ async fn ask_all(
 }
 
 /// Resolves to `None` if the replica fails or may not vote.
-fn remote_pages(
-    router: &Router,
+fn remote_pages<'r>(
+    router: &'r Router,
     node: NodeId,
     form: PageForm,
     request: PageRequest<'_>,
-) -> impl Future<Output = Option<PageReply<'static>>> + use<> {
+) -> impl Future<Output = Option<PageReply<'static>>> + use<'r> {
     let message = Message::ItemsPage {
         partition: request.partition.0,
         queries: request.queries.iter().map(WireQuery::of).collect(),
@@ -341,13 +341,15 @@ fn remote_pages(
         form,
     };
     let answer = router.ask(node, &message);
-    async move { decode_pages(&answer.await.ok()?) }
+    async move {
+        let body = answer.await.ok()?;
+        let answer = PageAnswer::decode(&body).ok().filter(|it| it.may_vote)?;
+        router.history().hear(node, answer.progress);
+        open_pages(answer)
+    }
 }
 
-fn decode_pages(body: &[u8]) -> Option<PageReply<'static>> {
-    let answer = PageAnswer::decode(body)
-        .ok()
-        .filter(|answer| answer.may_vote)?;
+fn open_pages(answer: PageAnswer<'_>) -> Option<PageReply<'static>> {
     let pages = match answer.rows {
         PageRows::Hashes(pages) => {
             let row = |(key, hash): (&str, WireHash)| (key.to_owned(), hash.0);

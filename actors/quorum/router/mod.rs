@@ -4,6 +4,7 @@
 pub mod signals;
 
 use self::signals::RemoteSubscriptions;
+use crate::history::History;
 use crate::message::Message;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -37,6 +38,7 @@ pub struct Router {
     runtime: Handle,
     counts: Mutex<ReplicaCounts>,
     calls: Calls,
+    history: History,
 }
 
 impl Router {
@@ -45,6 +47,7 @@ impl Router {
         let runtime = Handle::current();
         let subscriptions = RemoteSubscriptions::new(Arc::clone(&peers), runtime.clone());
         Router {
+            history: History::open(node, shards.clone()),
             node,
             shards,
             peers,
@@ -78,6 +81,10 @@ impl Router {
 
     pub fn counts(&self) -> MutexGuard<'_, ReplicaCounts> {
         lock(&self.counts)
+    }
+
+    pub fn history(&self) -> &History {
+        &self.history
     }
 
     pub fn calls(&self) -> &Calls {

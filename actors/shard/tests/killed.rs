@@ -26,6 +26,7 @@ use troupe_store::lane::actor::LaneActor;
 use troupe_store::lane::{Fence, LaneHandle};
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::segments::SegmentDigests;
+use troupe_store::timelines::Timelines;
 use troupe_store::{CommitError, Epoch, Snapshot, Store, StoreError, StoreSnapshot, Write};
 use troupe_test_kit::layouts::held_by;
 use troupe_test_kit::no_peers::NoPeers;
@@ -57,6 +58,7 @@ impl Store for Stalling {
             | Write::PutRegister { .. }
             | Write::Outcomes { .. }
             | Write::PutControl { .. }
+            | Write::PutAdoptedHistory(_)
             | Write::RaiseFormat(_)
             | Write::Recount { .. }
             | Write::Rebuild { .. } => None,
@@ -77,6 +79,10 @@ impl Store for Stalling {
 
     fn epoch(&self) -> Epoch {
         self.inner.epoch()
+    }
+
+    fn timelines(&self) -> &Timelines {
+        self.inner.timelines()
     }
 
     fn end_epoch(&self) {

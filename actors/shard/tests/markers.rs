@@ -100,6 +100,7 @@ impl Replica {
                     | Write::PutRegister { .. }
                     | Write::Outcomes { .. }
                     | Write::PutControl { .. }
+                    | Write::PutAdoptedHistory(_)
                     | Write::RaiseFormat(_)
                     | Write::Recount { .. }
                     | Write::Rebuild { .. } => {
@@ -268,75 +269,6 @@ fn a_marker_counts_in_an_older_image_as_far_as_the_image_reaches() {
     assert_eq!(image.keys(&marker), ["b"]);
     image.restart(3);
     assert_eq!(image.keys(&marker), ["b"]);
-    let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).hash;
-    let changes = image.core.changes(
-        NOW,
-        partition,
-        &KeyRange::all(),
-        &marker.issued_at(NOW).lasting(),
-    );
-    assert_eq!(
-        changes,
-        Err(crate::PollError::MarkerLost),
-        "also after a further restart"
-    );
-}
-
-/// Whether a replica that starts from an image refuses a marker which is `ahead_ms` ahead of that
-/// image.
-fn is_refused_after_a_restore(
-    ahead_ms: u64,
-    restored_at_ms: u64,
-    mutation: Option<Mutation>,
-) -> bool {
-    let mut replica = Replica::new();
-    replica.write("a");
-    let image = replica.meta.clone();
-    let seen = replica
-        .marker()
-        .positions()
-        .map(|(writer, time)| (writer, time + ahead_ms))
-        .collect();
-    let marker = SeenMarker { seen }.issued_at(NOW);
-    let restored = open(image, 2);
-    let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).hash;
-    turn_on(mutation);
-    let changes = restored.changes(NOW, partition, &KeyRange::all(), &marker);
-    let is_before = restored.is_before_restore(&marker, restored_at_ms);
-    turn_on(None);
-    is_before || changes == Err(crate::PollError::MarkerLost)
-}
-
-#[test]
-fn a_marker_that_is_ahead_of_a_restored_replica_is_refused() {
-    let ahead_ms = 2 * troupe_base::limits::WATERMARK_STEP_MS;
-    assert!(is_refused_after_a_restore(ahead_ms, 0, None));
-    assert!(!is_refused_after_a_restore(
-        ahead_ms,
-        0,
-        Some(Mutation::MarkerAheadLowered)
-    ));
-}
-
-#[test]
-fn a_marker_within_the_watermark_is_refused_after_a_restore_and_not_after_a_crash() {
-    assert!(!is_refused_after_a_restore(1, 0, None));
-    assert!(is_refused_after_a_restore(1, NOW.0 + 1, None));
-    assert!(!is_refused_after_a_restore(
-        1,
-        NOW.0 + 1,
-        Some(Mutation::MarkerFromBeforeRestoreAccepted)
-    ));
-}
-
-#[test]
-fn a_marker_of_the_present_writer_id_is_not_from_before_the_restore_whatever_its_date() {
-    let replica = Replica::new();
-    assert!(
-        !replica
-            .core
-            .is_before_restore(&replica.marker().issued_at(NOW), NOW.0 + 1)
-    );
 }
 
 #[test]

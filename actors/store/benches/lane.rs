@@ -258,6 +258,7 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
             | Write::PutRegister { .. }
             | Write::Outcomes { .. }
             | Write::PutControl { .. }
+            | Write::PutAdoptedHistory(_)
             | Write::RaiseFormat(_)
             | Write::Recount { .. }
             | Write::Rebuild { .. } => None,

@@ -12,6 +12,7 @@ use crate::keys::{buckets, environment, items};
 use crate::memtable::{Memtable, ordered_key};
 use crate::rows::{Keyspace, OwnedRow, RowChange};
 use crate::segments::{SegmentDigests, SummaryChange};
+use crate::timelines::Timelines;
 use crate::tree::{SpaceNeed, Tree};
 use crate::write_set::WriteSet;
 use crate::{CommitError, Epoch, FailureCause, Store, StoreError, StoreSnapshot, Write, summary};
@@ -42,6 +43,7 @@ pub struct JournalledStore<T, F> {
     /// The memtables as published to readers.
     tables: ArcSwap<Memtables>,
     digests: SegmentDigests,
+    timelines: Timelines,
     free_bytes: AtomicU64,
     outcome_bytes: AtomicU64,
     /// Held while the journal is written and synced.
@@ -181,6 +183,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                 generation: 0,
             }),
             digests: SegmentDigests::default(),
+            timelines: Timelines::default(),
             progress: Mutex::new(writer.progress()),
             writer: Mutex::new(writer),
             syncing: Mutex::new(()),
@@ -194,6 +197,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         store.load_shard_sums()?;
         store.load_summary()?;
         store.restore_buckets()?;
+        store.timelines.load(&store.snapshot()?)?;
         Ok(store)
     }
 
@@ -332,6 +336,10 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
         &self.digests
     }
 
+    fn timelines(&self) -> &Timelines {
+        &self.timelines
+    }
+
     fn epoch(&self) -> Epoch {
         self.tree.epoch()
     }
@@ -356,8 +364,15 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
         // Only commits change rows, so what is read here stays valid while `committing` is held.
         let snapshot = self.snapshot()?;
-        let rows = WriteSet::of(&group, &snapshot, &self.digests)?;
+        let mut rows = WriteSet::of(&group, &snapshot, &self.digests)?;
         drop(snapshot);
+        let change = self.timelines.next_change(&group);
+        rows.push_history(&group, change);
+        let record_change = || {
+            change
+                .into_iter()
+                .for_each(|it| self.timelines.committed(it))
+        };
         let summary = (!rows.summary().is_empty()).then(|| encode_change(rows.summary()));
         let summary = summary.as_deref().map(|value| RowChange {
             keyspace: Keyspace::Environment,
@@ -375,12 +390,15 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let rows_bytes = journalled().map(|row| row_bytes(&row)).sum();
         if record::padded_bytes(rows_bytes) as u64 > self.writer().journal.capacity() / 2 {
             coverage::reach(Situation::GroupBypassesJournal);
-            return self.commit_to_tree(&rows);
+            return self.commit_to_tree(&rows).inspect(|()| record_change());
         }
         let mut record = RecordBuilder::with_capacity(rows_bytes).in_format(*format);
         journalled().for_each(|row| record.push(&row));
         let mut writer = self.wait_for_space(rows_bytes)?;
         let record = self.append(&mut writer, record, rows_bytes)?;
+        // Before any snapshot has the rows, so that a stamp covers what was read before it.
+        record_change();
+
         if writer.active.is_empty() {
             writer.active_since = Some(monotonic_now());
         }

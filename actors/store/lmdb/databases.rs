@@ -94,6 +94,7 @@ pub(super) fn name_of(keyspace: Keyspace) -> &'static str {
         Keyspace::Outcomes => outcomes::NAME,
         Keyspace::Unlisted => unlisted::NAME,
         Keyspace::PartitionExpiries => expiries::BY_PARTITION,
+        Keyspace::History => crate::timelines::NAME,
     }
 }
 

@@ -13,12 +13,13 @@ use troupe_control::CorsRule;
 /// The headers that scripts may always read. Without them a script could not replace a value, see
 /// its expiry, know whether and when a write may be repeated, correct the time in its request ids,
 /// or name a request to an operator.
-const ALWAYS_EXPOSED: [&str; 8] = [
+const ALWAYS_EXPOSED: [&str; 9] = [
     "x-garage-causality-token",
     "etag",
     "x-troupe-etag",
     "x-troupe-expires",
     "x-troupe-applied",
+    "x-troupe-stamp",
     "date",
     "retry-after",
     "x-amz-request-id",
@@ -198,7 +199,7 @@ mod tests {
         assert_eq!(
             header(ACCESS_CONTROL_EXPOSE_HEADERS),
             Some(
-                "X-Garage-Causality-Token, etag, x-troupe-etag, x-troupe-expires, x-troupe-applied, date, retry-after, \
+                "X-Garage-Causality-Token, etag, x-troupe-etag, x-troupe-expires, x-troupe-applied, x-troupe-stamp, date, retry-after, \
                  x-amz-request-id"
             )
         );

@@ -31,6 +31,7 @@ pub struct Query<'a> {
     pub(crate) has_revoke: bool,
     pub(crate) id: Option<Cow<'a, str>>,
     pub(crate) has_tokens: bool,
+    pub(crate) stamp: Option<Cow<'a, str>>,
     /// The names that are none of the above.
     others: BTreeSet<Cow<'a, str>>,
 }
@@ -75,6 +76,7 @@ impl<'a> Query<'a> {
                 "transact" => raise(&mut query.has_transact, "transact", value)?,
                 "revoke" => raise(&mut query.has_revoke, "revoke", value)?,
                 "id" => fill(&mut query.id, value)?,
+                "stamp" => fill(&mut query.stamp, value)?,
                 "tokens" => raise(&mut query.has_tokens, "tokens", value)?,
                 _ => !query.others.insert(name.clone()),
             };
@@ -110,6 +112,7 @@ impl<'a> Query<'a> {
             ("revoke", self.has_revoke),
             ("id", self.id.is_some()),
             ("tokens", self.has_tokens),
+            ("stamp", self.stamp.is_some()),
         ];
         let known = known
             .into_iter()

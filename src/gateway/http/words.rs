@@ -19,7 +19,7 @@ pub(crate) const NON_MONOTONIC_HEADER: HeaderName =
 
 /// The names of all query parameters and JSON fields, and of the conditions, in lower case and
 /// without separators.
-const NAMES: [&str; 51] = [
+const NAMES: [&str; 52] = [
     "add",
     "allpartitions",
     "causalitytoken",
@@ -60,6 +60,7 @@ const NAMES: [&str; 51] = [
     "singleitem",
     "sk",
     "sortkey",
+    "stamp",
     "start",
     "take",
     "timeout",
@@ -157,13 +158,13 @@ fn parameters(call: Call, method: &str) -> &'static [&'static str] {
         Call::PollItem => &["sort_key", "causality_token", "timeout"],
         Call::InsertItem => &["sort_key", "ttl", "expires", "id"],
         Call::ReadIndex => &["prefix", "start", "end", "limit", "reverse"],
-        Call::InsertBatch => &["tokens", "id"],
+        Call::InsertBatch => &["tokens", "id", "stamp"],
         Call::ReadBatch => &["search"],
         Call::DeleteBatch => &["delete"],
         Call::PollRange => &["poll_range"],
         Call::Take => &["take"],
         Call::Revoke => &["revoke"],
-        Call::Transact => &["transact"],
+        Call::Transact => &["transact", "stamp"],
         Call::Watch if method == "POST" => &["watch"],
         Call::Watch => &["watch", "partitions", "prefix", "last_event_id"],
     }

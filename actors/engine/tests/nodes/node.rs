@@ -18,7 +18,7 @@ use troupe_base::ids::NodeId;
 use troupe_control::layout::LayoutParameters;
 use troupe_engine::last_time::{TimeSaver, resumed_clock};
 use troupe_engine::{Engine, EngineSettings, EngineStores, EngineTransport};
-use troupe_integrity::data_loss;
+use troupe_integrity::store_identity;
 use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_membership::{About, MemberId};
 use troupe_shard::ShardLimits;
@@ -64,7 +64,7 @@ impl Node {
         boot: u64,
         disk: &mut Disk,
     ) -> Option<Rc<Node>> {
-        let had_store = data_loss::has_store(disk.folder());
+        let had_store = store_identity::has_store(disk.folder());
         let opened = disk.open(Epoch(run.draw(u64::MAX)), run.plan.nodes == 1);
         let store = opened
             .inspect_err(|error| run.fail(Promise::StoreOpens, error))
@@ -102,16 +102,16 @@ impl Node {
     async fn serve(self: Rc<Node>, lane: LaneHandle, had_store: bool) {
         let stores = self.stores(lane);
         let clock = resumed_clock(&self.folder);
-        let last_restore_ms = data_loss::last_restore_ms(&self.folder, had_store);
-        let settings = self.settings(last_restore_ms.unwrap_or(clock.now().estimate.0));
+        let is_copy = store_identity::is_copy(&self.folder, had_store);
+        let settings = self.settings();
         let started = Engine::start(stores, self.links(), clock.clone(), settings).await;
         let Ok((engine, services)) = started.inspect_err(|error| self.run.note(error)) else {
             return self.has_exited.store(true, Ordering::Relaxed);
         };
 
         let time_saver = TimeSaver::start(&self.folder, clock);
-        if last_restore_ms.is_none() {
-            engine.finish_restore(self.folder.clone());
+        if is_copy {
+            engine.review_copy(self.folder.clone());
         }
         let network = &self.run.network;
         self.tcp.start_over(
@@ -162,7 +162,7 @@ impl Node {
         }
     }
 
-    fn settings(&self, restored_at_ms: u64) -> EngineSettings {
+    fn settings(&self) -> EngineSettings {
         let plan = &self.run.plan;
         let mut first_parameters = LayoutParameters::replicated(plan.copies() as u8);
         if plan.scenario == Scenario::Takeovers {
@@ -177,7 +177,6 @@ impl Node {
             first_parameters,
             limits: ShardLimits {
                 tombstone_delay_ms: plan.tombstone_delay_ms,
-                restored_at_ms,
                 ..ShardLimits::default()
             },
             shard_threads: vec![Arbiter::current()],

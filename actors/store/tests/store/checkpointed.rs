@@ -2,6 +2,7 @@
 
 use troupe_store::journalled::NodeStore;
 use troupe_store::segments::SegmentDigests;
+use troupe_store::timelines::Timelines;
 use troupe_store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
 
 pub(crate) struct Checkpointed {
@@ -30,6 +31,10 @@ impl Store for Checkpointed {
 
     fn epoch(&self) -> Epoch {
         self.store.epoch()
+    }
+
+    fn timelines(&self) -> &Timelines {
+        self.store.timelines()
     }
 
     fn end_epoch(&self) {

@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use troupe_store::segments::SegmentDigests;
+use troupe_store::timelines::Timelines;
 use troupe_store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
 use troupe_test_kit::store::{MemoryStore, memory_store};
 
@@ -53,6 +54,10 @@ impl Store for GatedStore {
 
     fn epoch(&self) -> Epoch {
         self.inner.epoch()
+    }
+
+    fn timelines(&self) -> &Timelines {
+        self.inner.timelines()
     }
 
     fn end_epoch(&self) {

@@ -22,6 +22,7 @@ mod request;
 mod revoke;
 pub mod rules;
 mod service;
+mod stamp;
 mod take;
 #[cfg(test)]
 mod tests;
@@ -61,12 +62,18 @@ pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         Call::InsertItem => insert(service, request),
         Call::DeleteItem => delete(service, request),
         Call::ReadIndex => read_index::serve(service, request),
-        Call::InsertBatch => Box::pin(insert_batch::serve(service, request)).await,
+        Call::InsertBatch => {
+            let call = Box::pin(insert_batch::serve(service, request));
+            Box::pin(stamp::serve(service, request, call)).await
+        }
         Call::ReadBatch => Box::pin(read_batch::serve(service, request)).await,
         Call::DeleteBatch => Box::pin(delete_batch::serve(service, request)).await,
         Call::Revoke => revoke::serve(service, request),
         Call::Take => take::serve(service, request),
-        Call::Transact => Box::pin(transact::serve(service, request)).await,
+        Call::Transact => {
+            let call = Box::pin(transact::serve(service, request));
+            Box::pin(stamp::serve(service, request, call)).await
+        }
         Call::Watch => watch::serve(service, request),
         Call::PollRange => Box::pin(poll_range::serve(service, request)).await,
     }

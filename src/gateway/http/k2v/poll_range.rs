@@ -127,7 +127,7 @@ async fn respond_if_changed(
     memory: &ResponseBudget,
     reached: &mut SeenMarker,
 ) -> Result<PollRead, ApiError> {
-    let mut first = Vec::new();
+    let mut first = br#"{"items":["#.to_vec();
     loop {
         // One commit may wake thousands of polls. The memory budget lets only a few of them read at
         // a time.
@@ -155,7 +155,7 @@ async fn respond_if_changed(
     }
 }
 
-/// The response body: `{"seenMarker":…,"items":[…]}`.
+/// The response body: `{"items":[…],"seenMarker":…}`, from the first item on.
 struct ChangedItems {
     changes: RangeChanges,
     /// When the read began.
@@ -186,9 +186,8 @@ impl Pages for ChangedItems {
         let mut emit = |change: RangeChange<'_>| match change {
             RangeChange::Marker(next) => {
                 *marker = next.issued_at(*issued);
-                out.extend_from_slice(br#"{"seenMarker":"#);
+                out.extend_from_slice(br#"],"seenMarker":"#);
                 push_string(out, &tokens.seal_marker(*partition, marker));
-                out.extend_from_slice(br#","items":["#);
             }
             RangeChange::Item(sort_key, item) => {
                 if std::mem::replace(has_items, true) {
@@ -210,7 +209,7 @@ impl Pages for ChangedItems {
         if !changes.next_page(item_bytes_max, &mut emit).await? {
             return Ok(PageEnd::More);
         }
-        out.extend_from_slice(b"]}");
+        out.push(b'}');
         Ok(PageEnd::Last)
     }
 }

@@ -444,6 +444,7 @@ impl Cluster {
                 Write::PutRegister { .. }
                 | Write::Outcomes { .. }
                 | Write::PutControl { .. }
+                | Write::PutAdoptedHistory(_)
                 | Write::RaiseFormat(_)
                 | Write::Recount { .. }
                 | Write::Rebuild { .. } => {}
@@ -517,6 +518,7 @@ fn newest_dot(writes: &[Write], writer: WriterId) -> Option<Dot> {
         | Write::PutRegister { .. }
         | Write::Outcomes { .. }
         | Write::PutControl { .. }
+        | Write::PutAdoptedHistory(_)
         | Write::RaiseFormat(_)
         | Write::Recount { .. }
         | Write::Rebuild { .. } => None,

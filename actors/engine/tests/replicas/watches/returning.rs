@@ -13,6 +13,7 @@ use troupe_base::clock::wall_now;
 use troupe_base::ids::{SortKey, WriterId};
 use troupe_base::mutation::Mutation;
 use troupe_causality::{SeenMarker, Value};
+use troupe_control::layout::ShardSet;
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPositions, ResetReason};
 use troupe_shard::{Removal, ShardLimits};
 use troupe_store::Position;
@@ -121,11 +122,15 @@ impl Store {
         );
     }
 
-    /// Has some replicas say that they were restored just now.
+    /// Has some replicas lose their history, as a restore would.
     async fn restore(&self, replicas: usize) {
         sleep(Duration::from_secs(1)).await;
         for node in &self.cluster.nodes[..replicas] {
-            node.shards.change_logs().set_restored_at_ms(wall_now().0);
+            let history = node.replicas.router().history();
+            history
+                .forget(&ShardSet::ALL)
+                .await
+                .expect("the disk works");
         }
         sleep(Duration::from_secs(1)).await;
     }
@@ -322,7 +327,8 @@ fn lost_outranks_expired_at_every_point_of_a_listing_unless_one_replica_of_three
     for (restored, is_lost) in [(1, false), (2, true)] {
         simulate(3, None, async move |store| {
             let mut devices = Vec::new();
-            for (events_max, prunes) in [1, 3, 9, usize::MAX]
+            // The third event is the first item.
+            for (events_max, prunes) in [3, 9, usize::MAX]
                 .into_iter()
                 .flat_map(|at| [(at, false), (at, true)])
             {

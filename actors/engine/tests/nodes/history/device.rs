@@ -1,0 +1,113 @@
+//! A follower of any kind, which remembers the notes that it has received.
+
+use crate::clients::items::NOTES;
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::sync::Arc;
+use troupe_base::ids::SortKey;
+use troupe_causality::{Context, SeenMarker, Value};
+use troupe_engine::Engine;
+use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPosition, ResetReason};
+use troupe_polls::range_poll::RangeChange;
+use troupe_quorum::ReadError;
+use troupe_shard::{ItemWrite, PollError};
+use troupe_store::range::KeyRange;
+use troupe_test_engines::{BUCKET, partition};
+
+#[derive(Clone, Debug)]
+pub(super) enum Cursor {
+    Marker(SeenMarker),
+    List(PartitionPosition),
+    Bucket(BucketPosition),
+}
+
+/// What one connection has brought.
+#[derive(Debug, Default)]
+pub(super) struct Received {
+    pub(super) is_lost: bool,
+    /// The notes, since the loss if there was one.
+    pub(super) notes: BTreeSet<u64>,
+}
+
+pub(super) async fn write(engine: &Engine, note: u64) -> Result<(), Box<dyn Error>> {
+    let write = ItemWrite {
+        partition: partition(NOTES),
+        sort_key: SortKey::new(&note.to_string())?,
+        context: Context::empty(),
+        value: Value::Bytes(b"text"[..].into()),
+    };
+    let layout = engine.replicas.layout();
+    let shard = write.partition.shard();
+    engine.replicas.write(&layout, shard, Arc::new(vec![write])).await?;
+    Ok(())
+}
+
+impl Cursor {
+    /// Catches up. A watch breaks off right after `items_max` items.
+    pub(super) async fn follow(&mut self, engine: &Engine, items_max: usize) -> Result<Received, ReadError> {
+        let replicas = &engine.replicas;
+        match self {
+            Cursor::Marker(marker) => poll(engine, marker).await,
+            Cursor::List(position) => {
+                let list = [(partition(NOTES), position.clone())];
+                let feed = replicas.partitions_feed(engine.control.layout_changes(), list, true);
+                watch(feed, items_max, |next| *position = next[0].1.clone()).await
+            }
+            Cursor::Bucket(position) => {
+                let feed = replicas.bucket_feed(BUCKET, String::new(), position.clone());
+                watch(feed, items_max, |next| *position = next.clone()).await
+            }
+        }
+    }
+}
+
+async fn watch<F: Feed>(
+    mut feed: F,
+    items_max: usize,
+    mut save: impl FnMut(&F::Position) + Send,
+) -> Result<Received, ReadError> {
+    let mut received = Received::default();
+    while received.notes.len() < items_max {
+        let mut apply = |event: FeedEvent<'_, F::Position>| match event {
+            _ if received.notes.len() >= items_max => {}
+            FeedEvent::Reset(_, reason, position) => {
+                assert!(received.notes.is_empty(), "a reset precedes all items");
+                received.is_lost |= reason == ResetReason::Lost;
+                save(position);
+            }
+            FeedEvent::Position(position) => save(position),
+            FeedEvent::Item(_, key, _) => received.notes.extend(key.parse::<u64>()),
+            FeedEvent::Prune { .. } | FeedEvent::Ready => {}
+        };
+        if feed.next_page(usize::MAX, &mut apply).await? {
+            break;
+        }
+    }
+    Ok(received)
+}
+
+async fn poll(engine: &Engine, marker: &mut SeenMarker) -> Result<Received, ReadError> {
+    let mut received = Received::default();
+    loop {
+        match poll_once(engine, marker, &mut received).await {
+            Err(ReadError::Poll(PollError::MarkerLost)) => received.is_lost = true,
+            Err(ReadError::Poll(PollError::MarkerExpired)) => {}
+            outcome => return outcome.map(|()| received),
+        }
+        *marker = SeenMarker::default();
+    }
+}
+
+async fn poll_once(engine: &Engine, marker: &mut SeenMarker, received: &mut Received) -> Result<(), ReadError> {
+    let now = engine.replicas.time().now().earliest;
+    let notes = partition(NOTES);
+    let changes = engine.replicas.changes(&notes, KeyRange::all(), marker.clone());
+    let mut changes = changes.await?;
+
+    let mut apply = |change: RangeChange<'_>| match change {
+        RangeChange::Item(key, _) => received.notes.extend(key.parse::<u64>()),
+        RangeChange::Marker(next) => *marker = next.issued_at(now),
+    };
+    while !changes.next_page(usize::MAX, &mut apply).await? {}
+    Ok(())
+}

@@ -1,0 +1,280 @@
+//! The scenario `Rollbacks`: all disks go back to a snapshot, between moves, replacements and
+//! layout changes that lose nothing. No node is told which has happened.
+//!
+//! A rollback breaks every other promise, so this scenario has an oracle of its own: the set of
+//! changes that the cluster has. Its steps come one after the other.
+
+mod device;
+
+use crate::clients::items::NOTES;
+use crate::clients::users::KEY;
+use crate::disk::Disk;
+use crate::machine::Machine;
+use crate::operator;
+use crate::run::{Promise, Run};
+use crate::world::{BACKUP_AGE_MS, REPAIR_MS_MAX, World};
+use device::Cursor;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::ops::Range;
+use std::rc::Rc;
+use troupe_causality::SeenMarker;
+use troupe_engine::Engine;
+use troupe_integrity::store_identity;
+use troupe_polls::feed::{BucketPosition, PartitionPosition, Stage};
+use troupe_test_engines::partition;
+
+/// Notes, and other changes of the stores, by number.
+type Changes = BTreeSet<u64>;
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Snapshot,
+    /// All disks go back to the snapshot, in place.
+    Rollback,
+    PowerCut,
+    /// Devices connect while one node is stopped.
+    Absence,
+    MovedFolder,
+    /// One disk is replaced by an empty one.
+    LostDisk,
+    /// One disk goes back to the snapshot.
+    OlderDisk,
+    /// Devices also connect while the shards are moving.
+    LayoutChange,
+}
+
+struct Device {
+    cursor: Cursor,
+    /// How likely it connects after a step. Some devices miss many steps.
+    percent: u64,
+    /// If one of these is gone, it must be told `lost`.
+    has: Changes,
+    /// What the cluster had at its last call. Unless one of these is gone, it must not.
+    may_know: Changes,
+}
+
+struct Game<'w> {
+    world: &'w mut World,
+    run: Rc<Run>,
+    devices: Vec<Device>,
+    changes: Changes,
+    next_change: u64,
+    snapshot: (Vec<Disk>, Changes),
+    may_sign_out: bool,
+}
+
+/// Plays so many steps in a cluster that was just founded.
+pub(crate) fn play(world: &mut World, run: Rc<Run>, steps: usize) -> Option<()> {
+    let mut game = Game::new(world, run);
+    game.take(Step::Snapshot)?;
+    for _ in 0..steps {
+        game.use_devices()?;
+        game.take(game.draw_step())?;
+        game.check_sign_outs();
+    }
+    (0..game.devices.len()).try_for_each(|device| game.connect(device))
+}
+
+impl<'w> Game<'w> {
+    fn new(world: &'w mut World, run: Rc<Run>) -> Game<'w> {
+        let cursors = [
+            Cursor::Marker(SeenMarker::default()),
+            Cursor::List(PartitionPosition::default()),
+            Cursor::Bucket(BucketPosition::default()),
+        ];
+        let devices = cursors.into_iter().flat_map(|cursor| {
+            [15, 70].map(|percent| Device {
+                cursor: cursor.clone(),
+                percent,
+                has: Changes::new(),
+                may_know: Changes::new(),
+            })
+        });
+        Game {
+            world,
+            run,
+            devices: devices.collect(),
+            changes: Changes::new(),
+            next_change: 0,
+            snapshot: Default::default(),
+            may_sign_out: false,
+        }
+    }
+
+    fn draw_step(&self) -> Step {
+        use Step::*;
+        let mut steps = vec![Snapshot, Rollback, PowerCut, MovedFolder];
+        if self.run.plan.copies() > 1 {
+            steps.extend([LostDisk, LostDisk, OlderDisk]);
+        }
+        if self.run.plan.copies() > 2 {
+            steps.push(Absence);
+        }
+        if self.run.plan.nodes > self.run.plan.copies() {
+            steps.extend([LayoutChange, LayoutChange]);
+        }
+        self.run.pick(&steps)
+    }
+
+    fn take(&mut self, step: Step) -> Option<()> {
+        let one = self.any_machine();
+        self.run.note(format_args!("{step:?}, node {one}"));
+        match step {
+            Step::Snapshot => {
+                let disks = self.world.machines.iter().map(|it| it.disk.copy());
+                self.snapshot = (disks.collect(), self.changes.clone());
+            }
+            Step::Rollback => {
+                self.roll_back(0..self.run.plan.nodes);
+                self.changes = self.snapshot.1.clone();
+            }
+            Step::PowerCut => self.world.machines.iter_mut().for_each(Machine::cut_power),
+            Step::Absence => {
+                self.world.stop(one..one + 1)?;
+                self.use_devices()?;
+                // The absent node receives the notes only later, which is a change too.
+                self.change();
+                self.world.machines[one].start();
+                self.world.pass(30_000)?;
+            }
+            Step::MovedFolder => {
+                self.world.stop(one..one + 1)?;
+                self.world.machines[one].disk = self.world.machines[one].disk.copy();
+                self.may_sign_out |= self.run.plan.copies() == 1;
+            }
+            Step::LostDisk => {
+                self.world.pass(BACKUP_AGE_MS)?;
+                self.world.machines[one].cut_power();
+                self.world.machines[one].disk = Disk::empty(self.run.draw(u64::MAX));
+                self.change();
+            }
+            Step::OlderDisk => {
+                self.world.pass(BACKUP_AGE_MS)?;
+                self.roll_back(one..one + 1);
+                self.change();
+            }
+            Step::LayoutChange => {
+                let run = Rc::clone(&self.run);
+                self.call(async move |engine| {
+                    operator::change_layout(run, engine.control).await;
+                    Ok(())
+                })?;
+                self.change();
+                self.use_devices()?;
+            }
+        }
+
+        self.world.machines.iter_mut().for_each(Machine::start);
+        self.world.pass(1000)?;
+        self.world.wait(REPAIR_MS_MAX, Promise::CallsAreServed, World::alarm)
+    }
+
+    fn roll_back(&mut self, machines: Range<usize>) {
+        for at in machines {
+            let machine = &mut self.world.machines[at];
+            machine.cut_power();
+            machine.disk = self.snapshot.0[at].copy();
+            store_identity::record(machine.disk.folder());
+        }
+    }
+
+    fn change(&mut self) -> u64 {
+        self.next_change += 1;
+        self.changes.insert(self.next_change);
+        self.next_change
+    }
+
+    fn use_devices(&mut self) -> Option<()> {
+        for device in 0..self.devices.len() {
+            if self.run.draw(5) == 0 {
+                self.write(device)?;
+            }
+            if self.run.draw(100) < self.devices[device].percent {
+                self.connect(device)?;
+            }
+        }
+        Some(())
+    }
+
+    /// Writes a note. A device that follows a list keeps it, together with the write's stamp.
+    fn write(&mut self, device: usize) -> Option<()> {
+        let note = self.change();
+        let stamp = self.call(async move |engine| {
+            device::write(&engine, note).await?;
+            Ok(engine.replicas.stamp(&partition(NOTES)).await?)
+        })?;
+
+        let device = &mut self.devices[device];
+        if let Cursor::List(position) = &mut device.cursor
+            && position.stage != Stage::Unknown
+        {
+            position.stamps.push(stamp);
+            device.has.insert(note);
+            device.may_know.extend(&self.changes);
+        }
+        Some(())
+    }
+
+    fn connect(&mut self, number: usize) -> Option<()> {
+        let items_max = self.run.pick(&[1, usize::MAX]);
+        let mut cursor = self.devices[number].cursor.clone();
+        let (received, cursor) = self.call(async move |engine| {
+            Ok((cursor.follow(&engine, items_max).await?, cursor))
+        })?;
+
+        let device = &mut self.devices[number];
+        let what = format!("device {number} with {:?}: {received:?}", device.cursor);
+        self.run.note(&what);
+        if received.is_lost {
+            if device.may_know.is_subset(&self.changes) {
+                self.run.fail(Promise::NoLossIsInvented, what);
+            }
+            device.has.clear();
+            self.may_sign_out = true;
+        } else if !device.has.is_subset(&self.changes) {
+            self.run.fail(Promise::LossIsReported, what);
+        }
+
+        device.cursor = cursor;
+        device.has.extend(received.notes);
+        device.may_know.clone_from(&self.changes);
+        Some(())
+    }
+
+    fn check_sign_outs(&self) {
+        let are_signed_out = |engine: &Engine| {
+            let snapshot = engine.control.snapshot();
+            let key = snapshot.key_by_id(KEY).expect("the node has no alarm");
+            snapshot.all_revoked_up_to_ms(key, self.run.true_wall()).is_some()
+        };
+        if !self.may_sign_out && self.world.machines[0].with_engine(are_signed_out) == Some(true) {
+            self.run.fail(Promise::NoLossIsInvented, "every user is signed out");
+        }
+    }
+
+    fn any_machine(&self) -> usize {
+        let machines = 0..self.run.plan.nodes;
+        let running = machines.filter(|at| self.world.machines[*at].has_process());
+        self.run.pick(&running.collect::<Vec<_>>())
+    }
+
+    /// Makes a call at any node. It must succeed.
+    fn call<T: 'static>(
+        &mut self,
+        call: impl AsyncFnOnce(Engine) -> Result<T, Box<dyn Error>> + 'static,
+    ) -> Option<T> {
+        let outcome = Rc::new(RefCell::new(None));
+        let slot = Rc::clone(&outcome);
+        self.world.machines[self.any_machine()].with_engine(|engine| {
+            let engine = engine.clone();
+            actix_rt::spawn(async move { slot.replace(Some(call(engine).await)) })
+        });
+
+        let is_open = |_: &World| outcome.borrow().is_none().then(|| "a call hangs".to_owned());
+        self.world.wait(30_000, Promise::CallsAreServed, is_open)?;
+        let failed = |error| self.run.fail(Promise::CallsAreServed, error);
+        outcome.take()?.map_err(failed).ok()
+    }
+}

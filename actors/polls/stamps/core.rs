@@ -1,0 +1,165 @@
+//! Decides whether the replicas of a shard still have all that a stamp covers.
+//!
+//! Whatever a follower has received was stored at a majority of the replicas, within the changes
+//! that its stamp names for them. So nothing is lost while fewer than a majority of those changes
+//! are.
+
+use std::collections::BTreeMap;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_causality::{Stamp, StoreChange};
+use troupe_control::layout::{ReplicaSet, ShardSet};
+
+/// What the nodes that have answered say of their histories.
+pub(super) type Witnesses = BTreeMap<NodeId, Witness>;
+
+pub(super) struct Witness {
+    /// The shards in which the node counts towards a read.
+    pub(super) complete: ShardSet,
+    /// The shards for which it vouches for each change.
+    pub(super) vouched: BTreeMap<StoreChange, ShardSet>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Verdict {
+    Contained,
+    /// The follower may hold the last copy of a change.
+    Lost,
+    /// Lost, and a majority of the replicas have gone back. Unlike `Lost`, a client cannot bring
+    /// this about by showing the stamp of other shards.
+    RolledBack,
+}
+
+impl Witness {
+    fn vouches(&self, change: StoreChange, shard: ShardIndex) -> bool {
+        let shards = self.vouched.get(&change);
+        self.complete.contains(shard) && shards.is_some_and(|shards| shards.contains(shard))
+    }
+
+    fn knows(&self, change: StoreChange) -> bool {
+        let shards = self.vouched.get(&change);
+        shards.is_some_and(|shards| !shards.is_empty())
+    }
+}
+
+/// [`Stamp::needed`] for a stamp that names `named` replicas of `set`.
+pub(super) fn needed(set: &ReplicaSet, named: usize) -> usize {
+    (named + 1).saturating_sub(set.majority()).max(1)
+}
+
+/// Whether enough complete replicas have answered for [`judge`].
+pub(super) fn has_quorum(shard: ShardIndex, set: &ReplicaSet, witnesses: &Witnesses) -> bool {
+    let answers = set.nodes.iter().filter_map(|node| witnesses.get(node));
+    answers.filter(|it| it.complete.contains(shard)).count() >= set.read_quorum
+}
+
+/// The verdict on one shard, whose read set is `set`.
+pub(super) fn judge(
+    stamp: &Stamp,
+    shard: ShardIndex,
+    set: &ReplicaSet,
+    witnesses: &Witnesses,
+) -> Verdict {
+    let complete = || witnesses.values().filter(|it| it.complete.contains(shard));
+    let is_vouched = |change: StoreChange| complete().any(|it| it.vouches(change, shard));
+    let changes = stamp.changes.iter();
+    let vouched = changes.filter(|(_, change)| is_vouched(*change)).count();
+    let missing = usize::from(stamp.needed).saturating_sub(vouched);
+    if missing == 0 {
+        return Verdict::Contained;
+    }
+
+    // Each replica whose change nobody vouches for has either not answered, or lacks it.
+    let mut silent = 0;
+    let mut lacking = Vec::new();
+    for node in set.nodes.iter() {
+        let Some(change) = stamp.change_at(*node).filter(|it| !is_vouched(*it)) else {
+            continue;
+        };
+        match witnesses.get(node) {
+            Some(witness) if witness.complete.contains(shard) => lacking.push(change),
+            Some(_) | None => silent += 1,
+        }
+    }
+
+    // Where a read needs no majority, silence alone can leave too few. That is no evidence.
+    if lacking.is_empty() && silent >= missing {
+        return Verdict::Contained;
+    }
+
+    lacking.retain(|change| !witnesses.values().any(|it| it.knows(*change)));
+    if lacking.len() >= set.majority() {
+        Verdict::RolledBack
+    } else {
+        Verdict::Lost
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Verdict::{Contained, Lost, RolledBack};
+    use super::*;
+    use troupe_base::clock::WallMs;
+    use troupe_causality::{NodeTag, Timeline};
+    use troupe_control::layout::Consistency;
+
+    /// Nodes are letters, and so are their changes. `named` are those of the stamp, and `answers`
+    /// is like `a:ab c:`, in which `a` vouches for two changes and `c` for none.
+    fn verdict(replicas: &str, named: &str, answers: &str) -> Verdict {
+        let node = |letter: u8| NodeId([letter; 32]);
+        let change = |letter: u8| StoreChange {
+            timeline: Timeline::new(letter.into()),
+            position: 1,
+        };
+        let nodes: Vec<NodeId> = replicas.bytes().map(node).collect();
+        let set = ReplicaSet::new(&nodes, Consistency::Consistent);
+
+        let changes = named.bytes().map(|it| (NodeTag::of(node(it)), change(it)));
+        let stamp = Stamp {
+            changes: changes.collect(),
+            needed: needed(&set, named.len()).try_into().unwrap(),
+            issued: WallMs(0),
+        };
+        let witness = |answer: &str| {
+            let vouched = answer[2..].bytes().map(|it| (change(it), ShardSet::ALL));
+            let witness = Witness {
+                complete: ShardSet::ALL,
+                vouched: vouched.collect(),
+            };
+            (node(answer.as_bytes()[0]), witness)
+        };
+        let witnesses = answers.split(' ').map(witness).collect();
+        judge(&stamp, ShardIndex::FIRST, &set, &witnesses)
+    }
+
+    #[test]
+    fn a_single_node_has_lost_what_its_history_lacks() {
+        assert_eq!(verdict("a", "a", "a:a"), Contained);
+        assert_eq!(verdict("a", "a", "a:"), RolledBack);
+    }
+
+    #[test]
+    fn one_replica_of_three_may_go_back_and_two_may_not() {
+        assert_eq!(verdict("abc", "abc", "a: b:b c:c"), Contained);
+        assert_eq!(verdict("abc", "abc", "a: b: c:c"), RolledBack);
+        assert_eq!(verdict("abc", "ab", "a: b:b c:"), Contained);
+        assert_eq!(verdict("abc", "ab", "a: b: c:"), RolledBack);
+    }
+
+    #[test]
+    fn a_replica_that_has_recovered_stands_in_for_an_absent_one_and_an_accepted_loss_does_not() {
+        assert_eq!(verdict("abc", "abc", "a:bc b:b"), Contained);
+        assert_eq!(verdict("abc", "abc", "a: b:b"), Lost);
+    }
+
+    #[test]
+    fn silence_is_no_evidence() {
+        assert_eq!(verdict("ab", "a", "b:"), Contained);
+        assert_eq!(verdict("abc", "abc", "c:c"), Contained);
+    }
+
+    #[test]
+    fn new_replicas_vouch_for_the_old_ones_only_if_they_have_received_the_shard() {
+        assert_eq!(verdict("def", "abc", "d:abc e:abc"), Contained);
+        assert_eq!(verdict("def", "abc", "d: e: f:"), Lost);
+    }
+}

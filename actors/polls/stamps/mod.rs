@@ -1,0 +1,319 @@
+//! Checks a follower's stamps, and gives it new ones. See `docs/design/history.md`.
+//!
+//! The answers to a read say how far each store has come. While those continue the timelines of
+//! the stamp, nothing can have been lost, and no further message is needed. Otherwise the replicas
+//! are asked what they vouch for.
+
+mod core;
+
+use self::core::{Verdict, Witness, Witnesses, has_quorum, judge, needed};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::HISTORY_ENTRIES_MAX;
+use troupe_causality::{NodeTag, Stamp, StoreChange};
+use troupe_control::layout::{Layout, ReplicaSet, ShardSet};
+use troupe_quorum::ReadError;
+use troupe_quorum::history::{self, HeardMark, HistoryQuery};
+use troupe_quorum::router::Router;
+use troupe_shard::PollError;
+
+type LastChanges = BTreeMap<NodeId, StoreChange>;
+
+/// Keeps the stamp of one follower up to date.
+pub struct StampKeeper {
+    router: Arc<Router>,
+    shards: ShardSet,
+    /// What the follower holds, each for some shards. After a renewal it is one for all.
+    stamps: Vec<(ShardSet, Stamp)>,
+    /// Earlier answers of peers may be from before a rollback.
+    since: HeardMark,
+    scope: Option<Scope>,
+    must_ask: bool,
+    lost: ShardSet,
+}
+
+/// The replicas of the follower's shards, as of the last renewal. For a whole bucket it would take
+/// too long to derive this for each page.
+struct Scope {
+    /// The oldest and the newest live layout version.
+    versions: (u64, u64),
+    nodes: Vec<NodeId>,
+    /// Whether some shard is on its way to other nodes.
+    is_moving: bool,
+    /// The number of nodes in the last stamp, and its [`Stamp::needed`].
+    needed: Option<(usize, u8)>,
+}
+
+/// A stamp that covers all that was read from or written to `shard` before this call.
+///
+/// # Errors
+/// [`ReadError::Unavailable`].
+pub async fn fresh_stamp(router: &Arc<Router>, shard: ShardIndex) -> Result<Stamp, ReadError> {
+    let mut keeper = StampKeeper::new(router, [shard].into_iter().collect());
+    keeper.ask_next_time();
+    keeper.renew().await
+}
+
+impl StampKeeper {
+    /// For a follower of `shards`. Create it before the first read.
+    pub(crate) fn new(router: &Arc<Router>, shards: ShardSet) -> StampKeeper {
+        StampKeeper {
+            router: Arc::clone(router),
+            shards,
+            stamps: Vec::new(),
+            since: router.history().mark(),
+            scope: None,
+            must_ask: false,
+            lost: ShardSet::default(),
+        }
+    }
+
+    /// Adds a stamp that the follower has brought for some of its shards.
+    pub(crate) fn add(&mut self, shards: ShardSet, stamp: &Stamp) {
+        match self.stamps.iter_mut().find(|(_, held)| held == stamp) {
+            Some((covered, _)) => covered.extend_with(&shards),
+            None => self.stamps.push((shards, stamp.clone())),
+        }
+    }
+
+    /// For a renewal that follows no read, and so has no answers to go by.
+    pub(crate) fn ask_next_time(&mut self) {
+        self.must_ask = true;
+    }
+
+    /// The shards that the last [`PollError::MarkerLost`] was about.
+    pub(crate) fn lost(&self) -> ShardSet {
+        self.lost
+    }
+
+    /// Checks the follower's stamps, and returns one that also covers all that was read since. Call
+    /// it after each read, before the follower gets anything of that read.
+    ///
+    /// # Errors
+    /// [`PollError::MarkerLost`], once for each loss. [`ReadError::Unavailable`].
+    pub(crate) async fn renew(&mut self) -> Result<Stamp, ReadError> {
+        let layout = self.router.layout();
+        let versions = (layout.oldest_live(), layout.version().number);
+        let known = self.scope.take().filter(|it| it.versions == versions);
+        let mut scope = known.unwrap_or_else(|| self.scope_in(&layout));
+
+        let mut heard = self.heard(&scope);
+        self.lost = ShardSet::default();
+        if self.needs_witnesses(&layout, &scope, &heard) {
+            // Boxed, so that a waiting follower does not carry the memory for it.
+            heard = Box::pin(self.check(&layout, &scope)).await?;
+        }
+
+        let stamp = self.next_stamp(&layout, &mut scope, heard);
+        self.stamps = vec![(self.shards, stamp.clone())];
+        self.scope = Some(scope);
+        self.must_ask = false;
+        if self.lost.is_empty() {
+            Ok(stamp)
+        } else {
+            Err(PollError::MarkerLost.into())
+        }
+    }
+
+    /// Passes on the outcome of a read, but checks the stamps if its marker has expired. A follower
+    /// that is told of an expiry deletes what the store lacks.
+    pub(crate) async fn loss_before_expiry<T>(
+        &mut self,
+        read: Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
+        if matches!(read, Err(ReadError::Poll(PollError::MarkerExpired))) {
+            self.renew().await?;
+        }
+        read
+    }
+
+    /// Extends a stamp that was just renewed over a snapshot that this node has taken since.
+    pub(crate) fn with_own_progress(&self, mut stamp: Stamp) -> Stamp {
+        let own = NodeTag::of(self.router.node());
+        let last = self.router.history().progress().last;
+        for (_, change) in stamp.changes.iter_mut().filter(|(node, _)| *node == own) {
+            *change = last;
+        }
+        stamp
+    }
+
+    fn scope_in(&self, layout: &Layout) -> Scope {
+        let sets = self.write_sets(layout);
+        let nodes: BTreeSet<NodeId> = sets.flat_map(|set| set.nodes.iter().copied()).collect();
+        let is_moving = |shard| layout.write_sets(shard).len() > 1;
+        Scope {
+            versions: (layout.oldest_live(), layout.version().number),
+            nodes: nodes.into_iter().collect(),
+            is_moving: self.shards.indexes().any(is_moving),
+            needed: None,
+        }
+    }
+
+    /// The replica sets of all live layout versions. Neighbouring shards mostly share theirs, and
+    /// those repetitions are left out.
+    fn write_sets<'l>(&self, layout: &'l Layout) -> impl Iterator<Item = &'l ReplicaSet> {
+        let mut previous = None;
+        let sets = self.shards.indexes().flat_map(|it| layout.write_sets(it));
+        sets.filter(move |set| previous.replace(*set) != Some(*set))
+    }
+
+    fn heard(&self, scope: &Scope) -> LastChanges {
+        let history = self.router.history();
+        let last = |node: &NodeId| Some((*node, history.last_change(*node, self.since)?));
+        scope.nodes.iter().filter_map(last).collect()
+    }
+
+    /// The changes that the follower's stamps name for `node`.
+    fn named(&self, node: NodeId) -> impl Iterator<Item = StoreChange> {
+        let stamps = self.stamps.iter();
+        stamps.filter_map(move |(_, stamp)| stamp.change_at(node))
+    }
+
+    fn is_continued(&self, node: NodeId, last: StoreChange) -> bool {
+        self.named(node).all(|named| last.continues(named))
+    }
+
+    fn needs_witnesses(&self, layout: &Layout, scope: &Scope, heard: &LastChanges) -> bool {
+        // No read asks the future replicas of a shard, but the stamp must name them.
+        if self.must_ask || scope.is_moving {
+            return true;
+        }
+        if !heard.iter().all(|(node, it)| self.is_continued(*node, *it)) {
+            return true;
+        }
+        let was_renewed_in_this_layout = scope.needed.is_some();
+        if was_renewed_in_this_layout {
+            return false;
+        }
+
+        let is_replica = |tag: NodeTag| scope.nodes.iter().any(|node| NodeTag::of(*node) == tag);
+        let mut named = self.stamps.iter().flat_map(|(_, stamp)| &stamp.changes);
+        let is_heard = |set: &ReplicaSet| count_in(set, heard) >= set.read_quorum;
+        !named.all(|(tag, _)| is_replica(*tag)) || !self.write_sets(layout).all(is_heard)
+    }
+
+    /// Asks the replicas, and sets `lost`. Returns the changes that may replace those of the stamp.
+    async fn check(&mut self, layout: &Layout, scope: &Scope) -> Result<LastChanges, ReadError> {
+        let witnesses = self.ask(layout, scope).await;
+        if !self.has_quorums(layout, &witnesses) {
+            return Err(ReadError::Unavailable);
+        }
+
+        let mut lost = ShardSet::default();
+        for (shard, stamp, verdict) in self.losses(layout, &witnesses) {
+            lost.insert(shard);
+            if verdict == Verdict::RolledBack {
+                self.router.history().report_rollback(stamp.issued);
+            }
+        }
+        self.lost = lost;
+
+        // The follower starts over. What an absent node may have lost must not count a second time.
+        let mut heard = self.heard(scope);
+        if !lost.is_empty() {
+            self.stamps.clear();
+            self.since = self.router.history().mark();
+            heard.retain(|node, _| witnesses.contains_key(node));
+        }
+
+        // A replica that is recovering lacks what its old change stands for, so that one stays.
+        let is_complete = |node: &NodeId| {
+            let is_read = |shard: ShardIndex| layout.read_set(shard).nodes.contains(node);
+            let incomplete = |it: &Witness| self.shards.without(&it.complete);
+            let incomplete = witnesses.get(node).map(incomplete);
+            incomplete.is_some_and(|shards| !shards.indexes().any(is_read))
+        };
+        heard.retain(|node, last| self.is_continued(*node, *last) || is_complete(node));
+        Ok(heard)
+    }
+
+    /// Asks all replicas. It gives up on a slow one only if the others show that nothing is lost.
+    async fn ask(&self, layout: &Layout, scope: &Scope) -> Witnesses {
+        let named = self.stamps.iter().flat_map(|(_, stamp)| &stamp.changes);
+        let changes: BTreeSet<StoreChange> = named.map(|(_, change)| *change).collect();
+        let query = &HistoryQuery {
+            shards: self.shards,
+            changes: changes.into_iter().take(HISTORY_ENTRIES_MAX).collect(),
+            wants_entries: false,
+        };
+
+        let router = &*self.router;
+        let nodes = router.nearest(&scope.nodes);
+        let mut hedge_delay = std::pin::pin!(tokio::time::sleep(router.hedge_delay(&nodes)));
+        let ask = |node| async move { (node, history::ask(router, node, query).await) };
+        let mut pending: FuturesUnordered<_> = nodes.into_iter().map(ask).collect();
+
+        let mut witnesses = Witnesses::new();
+        let mut is_late = false;
+        while !(pending.is_empty() || (is_late && self.are_enough(layout, &witnesses))) {
+            tokio::select! {
+                biased;
+                answer = pending.next() => if let Some((node, Some(answer))) = answer {
+                    let vouched = query.changes.iter().copied().zip(answer.vouched).collect();
+                    witnesses.insert(node, Witness { complete: answer.complete, vouched });
+                },
+                () = &mut hedge_delay, if !is_late => is_late = true,
+            }
+        }
+        witnesses
+    }
+
+    fn are_enough(&self, layout: &Layout, witnesses: &Witnesses) -> bool {
+        let has_majority = |set: &ReplicaSet| count_in(set, witnesses) >= set.majority();
+        self.write_sets(layout).all(has_majority)
+            && self.has_quorums(layout, witnesses)
+            && self.losses(layout, witnesses).is_empty()
+    }
+
+    fn has_quorums(&self, layout: &Layout, witnesses: &Witnesses) -> bool {
+        let mut shards = self.shards.indexes();
+        shards.all(|shard| has_quorum(shard, layout.read_set(shard), witnesses))
+    }
+
+    fn losses(&self, layout: &Layout, witnesses: &Witnesses) -> Vec<(ShardIndex, &Stamp, Verdict)> {
+        let mut losses = Vec::new();
+        for (shards, stamp) in &self.stamps {
+            for shard in shards.indexes() {
+                let verdict = judge(stamp, shard, layout.read_set(shard), witnesses);
+                if verdict != Verdict::Contained {
+                    losses.push((shard, stamp, verdict));
+                }
+            }
+        }
+        losses
+    }
+
+    fn next_stamp(&self, layout: &Layout, scope: &mut Scope, mut changes: LastChanges) -> Stamp {
+        // A silent replica may be one of the majority that has what the follower saw earlier.
+        for node in &scope.nodes {
+            if let Some(named) = self.named(*node).max_by_key(|it| it.position) {
+                changes.entry(*node).or_insert(named);
+            }
+        }
+
+        let needed = match scope.needed {
+            Some((nodes, needed)) if nodes == changes.len() && self.lost.is_empty() => needed,
+            Some(_) | None => {
+                let of_set = |set| needed(set, count_in(set, &changes));
+                let least = self.write_sets(layout).map(of_set).min().unwrap_or(0);
+                u8::try_from(least.min(changes.len())).unwrap_or(u8::MAX)
+            }
+        };
+        scope.needed = Some((changes.len(), needed));
+
+        let tagged = |(node, change)| (NodeTag::of(node), change);
+        Stamp {
+            changes: changes.into_iter().map(tagged).collect(),
+            needed,
+            issued: self.router.shards().time().now().earliest,
+        }
+    }
+}
+
+/// How many replicas of `set` are among `nodes`.
+fn count_in<T>(set: &ReplicaSet, nodes: &BTreeMap<NodeId, T>) -> usize {
+    let replicas = set.nodes.iter();
+    replicas.filter(|node| nodes.contains_key(node)).count()
+}

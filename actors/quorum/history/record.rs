@@ -1,0 +1,144 @@
+//! What a node vouches for beyond its store's own timelines. It is stored as postcard, with the
+//! fields in this order.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use troupe_base::ids::ShardIndex;
+use troupe_base::limits::HISTORY_ENTRIES_MAX;
+use troupe_causality::StoreChange;
+use troupe_control::layout::ShardSet;
+
+/// "Of these shards I have what that store had, up to this change of that timeline."
+pub type HistoryEntry = (StoreChange, ShardSet);
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct AdoptedHistory {
+    /// About the newest first.
+    entries: Vec<HistoryEntry>,
+    /// Up to these positions, the store's own changes say nothing about these shards: it did not
+    /// hold them yet, or has lost rows of them since.
+    disowned_upto: BTreeMap<ShardIndex, u64>,
+}
+
+impl AdoptedHistory {
+    pub(super) fn entries(&self) -> &[HistoryEntry] {
+        &self.entries
+    }
+
+    /// The shards for which another store's change was adopted.
+    pub(super) fn shards_with(&self, change: StoreChange) -> ShardSet {
+        let mut shards = ShardSet::default();
+        for (end, more) in &self.entries {
+            if end.continues(change) {
+                shards.extend_with(more);
+            }
+        }
+        shards
+    }
+
+    /// The shards for which the store's own change at `position` counts.
+    pub(super) fn shards_owned_at(&self, position: u64) -> ShardSet {
+        let disowned = self.disowned_upto.iter();
+        let disowned = disowned.filter_map(|(shard, upto)| (position <= *upto).then_some(*shard));
+        ShardSet::ALL.without(&disowned.collect())
+    }
+
+    pub(super) fn disown(&mut self, shards: &ShardSet, upto: u64) {
+        self.disowned_upto
+            .extend(shards.indexes().map(|shard| (shard, upto)));
+    }
+
+    pub(super) fn forget(&mut self, shards: &ShardSet) {
+        for (_, vouched) in &mut self.entries {
+            *vouched = vouched.without(shards);
+        }
+        self.entries.retain(|(_, vouched)| !vouched.is_empty());
+    }
+
+    /// Adds the histories of other nodes, each with its newest entry first. Beyond
+    /// [`HISTORY_ENTRIES_MAX`], the entries go that are furthest back in their lists.
+    pub(super) fn adopt(&mut self, histories: Vec<Vec<HistoryEntry>>) {
+        let mut merged: BTreeMap<StoreChange, (usize, ShardSet)> = BTreeMap::new();
+        let earlier = std::mem::take(&mut self.entries);
+        for history in histories.into_iter().chain([earlier]) {
+            for (rank, (end, shards)) in history.into_iter().enumerate() {
+                let entry = merged.entry(end).or_insert((rank, shards));
+                entry.0 = entry.0.min(rank);
+                entry.1.extend_with(&shards);
+            }
+        }
+
+        // A later end of a timeline makes an earlier one needless, for the shards that it covers.
+        let mut ranked = Vec::new();
+        let mut covered: BTreeMap<_, ShardSet> = BTreeMap::new();
+        for (end, (rank, shards)) in merged.into_iter().rev() {
+            let covered = covered.entry(end.timeline).or_default();
+            let rest = shards.without(covered);
+            covered.extend_with(&shards);
+            if !rest.is_empty() {
+                ranked.push((rank, (end, rest)));
+            }
+        }
+
+        ranked.sort_unstable();
+        ranked.truncate(HISTORY_ENTRIES_MAX);
+        self.entries = ranked.into_iter().map(|(_, entry)| entry).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_causality::Timeline;
+
+    fn change(timeline: u64, position: u64) -> StoreChange {
+        let timeline = Timeline::new(timeline);
+        StoreChange { timeline, position }
+    }
+
+    fn shards(numbers: &[usize]) -> ShardSet {
+        numbers
+            .iter()
+            .filter_map(|at| ShardIndex::new(*at))
+            .collect()
+    }
+
+    #[test]
+    fn a_timeline_is_adopted_up_to_its_end_and_only_for_the_shards_that_were_compared() {
+        let mut history = AdoptedHistory::default();
+        history.adopt(vec![vec![(change(7, 10), shards(&[1, 2]))]]);
+        history.adopt(vec![vec![(change(7, 20), shards(&[2]))]]);
+
+        assert_eq!(history.shards_with(change(7, 10)), shards(&[1, 2]));
+        assert_eq!(history.shards_with(change(7, 11)), shards(&[2]));
+        assert_eq!(history.shards_with(change(7, 21)), shards(&[]));
+        assert_eq!(history.shards_with(change(8, 1)), shards(&[]));
+
+        history.forget(&shards(&[2]));
+        assert_eq!(history.entries(), [(change(7, 10), shards(&[1]))]);
+    }
+
+    #[test]
+    fn a_history_stays_bounded_and_keeps_the_newest_entries_of_each_peer() {
+        let of_peer = |first: u64| {
+            let ends = (first..).map(|timeline| (change(timeline, 1), shards(&[0])));
+            ends.take(HISTORY_ENTRIES_MAX).collect()
+        };
+        let mut history = AdoptedHistory::default();
+        history.adopt(vec![of_peer(0), of_peer(1 << 20)]);
+
+        let has = |timeline| !history.shards_with(change(timeline, 1)).is_empty();
+        assert_eq!(history.entries().len(), HISTORY_ENTRIES_MAX);
+        assert!(has(0) && has(1 << 20));
+        assert!(!has(HISTORY_ENTRIES_MAX as u64 - 1));
+    }
+
+    #[test]
+    fn a_change_from_before_a_shard_came_says_nothing_about_it() {
+        let mut history = AdoptedHistory::default();
+        history.disown(&shards(&[3]), 10);
+        let others = ShardSet::ALL.without(&shards(&[3]));
+        assert_eq!(history.shards_owned_at(10), others);
+        assert_eq!(history.shards_owned_at(11), ShardSet::ALL);
+    }
+}

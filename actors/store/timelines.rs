@@ -1,0 +1,129 @@
+//! The store's own history: how far each of its runs has come. The rows are committed with the
+//! items, so they go back with them. See `docs/design/history.md`.
+//!
+//! ```text
+//! timeline u64 BE  →  its last position u64 BE ‖ CRC32C u32 BE
+//! "adopted"        →  the content of `Write::PutAdoptedHistory` ‖ CRC32C u32 BE
+//! ```
+//!
+//! A damaged row counts as missing. Followers are then told of a loss, which keeps their data.
+
+use crate::StoreError;
+use crate::group::Group;
+use crate::keys::environment::{decode_u64, decode_u64s, encode_u64, encode_u64s};
+use crate::rows::{Keyspace, RowView};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Mutex;
+use troupe_base::lock;
+use troupe_causality::{StoreChange, Timeline};
+
+pub(crate) const NAME: &str = "history";
+
+const ADOPTED_KEY: &[u8] = b"adopted";
+
+/// The rows of the history, in memory. No method waits for the disk.
+#[derive(Debug, Default)]
+pub struct Timelines(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    running: Option<Timeline>,
+    ends: BTreeMap<Timeline, u64>,
+    last: StoreChange,
+    adopted_at_opening: Vec<u8>,
+}
+
+impl Timelines {
+    /// Records the changes from now on in a new timeline. It gets a row with its first change, so
+    /// the loss of a run in which nothing changed is no loss.
+    pub fn begin(&self, timeline: Timeline) {
+        lock(&self.0).running = Some(timeline);
+    }
+
+    /// The timeline that began last.
+    pub fn running(&self) -> Timeline {
+        lock(&self.0).running.unwrap_or_default()
+    }
+
+    /// Covers every snapshot that was taken before this call. Its position is 0 if there is none.
+    pub fn last_change(&self) -> StoreChange {
+        lock(&self.0).last
+    }
+
+    /// Whether this store has made the change, and still has it.
+    pub fn contains(&self, change: StoreChange) -> bool {
+        let end = lock(&self.0).ends.get(&change.timeline).copied();
+        end.is_some_and(|end| change.position <= end)
+    }
+
+    /// The last change of each timeline, the newest first.
+    pub fn ends(&self) -> Vec<StoreChange> {
+        let change = |(&timeline, &position)| StoreChange { timeline, position };
+        let state = lock(&self.0);
+        let mut ends: Vec<StoreChange> = state.ends.iter().map(change).collect();
+        ends.sort_by_key(|end| std::cmp::Reverse(end.position));
+        ends
+    }
+
+    /// The last [`crate::Write::PutAdoptedHistory`] before the store was opened; empty without one.
+    pub fn adopted_at_opening(&self) -> Vec<u8> {
+        lock(&self.0).adopted_at_opening.clone()
+    }
+
+    pub(crate) fn load(&self, view: &impl RowView) -> Result<(), StoreError> {
+        let all = (Bound::Unbounded, Bound::Unbounded);
+        for row in view.range(Keyspace::History, all, false)? {
+            let (key, value) = row?;
+            if self.load_row(key, value).is_none() {
+                log::error!("a row of the store's history is damaged: some followers start over");
+            }
+        }
+        Ok(())
+    }
+
+    fn load_row(&self, key: &[u8], value: &[u8]) -> Option<()> {
+        if key == ADOPTED_KEY {
+            let (content, sum) = value.split_last_chunk()?;
+            let is_whole = crc32c::crc32c(content) == u32::from_be_bytes(*sum);
+            lock(&self.0).adopted_at_opening = is_whole.then(|| content.to_vec())?;
+        } else {
+            let timeline = Timeline::new(decode_u64(key)?);
+            let [position] = decode_u64s(value)?;
+            self.committed(StoreChange { timeline, position });
+        }
+        Some(())
+    }
+
+    /// The change that committing `group` would be. A store's first commit always is one, so that
+    /// a stamp can name a store without items too.
+    pub(crate) fn next_change(&self, group: &Group<'_>) -> Option<StoreChange> {
+        let state = lock(&self.0);
+        let next = StoreChange {
+            timeline: state.running?,
+            position: state.last.position + 1,
+        };
+        let is_change = group.puts_items || group.adopted_history.is_some();
+        (is_change || next.position == 1).then_some(next)
+    }
+
+    pub(crate) fn committed(&self, change: StoreChange) {
+        let mut state = lock(&self.0);
+        state.ends.insert(change.timeline, change.position);
+        if change.position > state.last.position {
+            state.last = change;
+        }
+    }
+}
+
+/// The key and value of the row that records a change.
+pub(crate) fn change_row(change: StoreChange) -> ([u8; 8], Vec<u8>) {
+    let key = encode_u64(change.timeline.number());
+    (key, encode_u64s([change.position]))
+}
+
+/// The key and value of the row with the adopted history.
+pub(crate) fn adopted_row(content: &[u8]) -> (&'static [u8], Vec<u8>) {
+    let sum = crc32c::crc32c(content).to_be_bytes();
+    (ADOPTED_KEY, [content, &sum].concat())
+}

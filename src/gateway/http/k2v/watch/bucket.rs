@@ -1,0 +1,211 @@
+//! Renders the feed of a whole bucket.
+//!
+//! ```text
+//! id   = stamp ("." part)+ ["~" partition key "~" sort key]
+//! part = (0, nonce) (log, offset)*      sealed as a seen marker
+//! ```
+//!
+//! An id has one log for each node, whatever the size of the bucket. Offsets count the writes of
+//! all users, so they are encrypted, and the nonce hides whether they have changed.
+
+use super::id_parts::{
+    decode_key, decode_sort_key, encode_sort_key, open_stamps, scope, seal_stamp,
+};
+use super::stream::{Render, Rendered, push_event, push_id};
+use crate::http::k2v::service::{Admitted, Service};
+use crate::http::limits::{WATCH_LOGS_MAX, WATCH_LOGS_PER_SEAL, WATCH_SENT_ITEMS};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use std::hash::{BuildHasher, RandomState};
+use troupe_base::ids::{BucketId, PartitionHash, WriterId};
+use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
+use troupe_causality::{SeenMarker, TokenKey};
+use troupe_polls::feed::{BucketFeed, BucketPosition, FeedEvent};
+use troupe_shard::{LogId, LogPosition};
+
+pub(super) struct BucketEvents {
+    ids: BucketEventIds,
+    /// The feed's last position.
+    position: Option<BucketPosition>,
+    /// Whether the client has had an event since its last id. The writes of others move the
+    /// position too, and an id for each move would reveal them.
+    owes_id: bool,
+    /// Whether that position was held back. The next item needs its stamp.
+    is_id_stale: bool,
+    hasher: RandomState,
+    /// Hashes of the latest events, each in the slot of its item's key.
+    sent: Vec<u64>,
+}
+
+impl BucketEvents {
+    /// `prefix` comes from the request's grant.
+    pub(super) fn resume(
+        service: &Service,
+        request: &Admitted<'_>,
+        prefix: String,
+        last_id: &str,
+    ) -> Rendered<BucketEvents> {
+        let bucket = request.grant.bucket();
+        let ids = BucketEventIds::new(request.control.token_key.clone(), bucket, &prefix);
+        let position = ids.open(last_id).unwrap_or_default();
+        Rendered {
+            feed: service.replicas.bucket_feed(bucket, prefix, position),
+            events: BucketEvents {
+                ids,
+                position: None,
+                owes_id: false,
+                is_id_stale: false,
+                hasher: RandomState::new(),
+                sent: Vec::new(),
+            },
+            has_id: !last_id.is_empty(),
+        }
+    }
+}
+
+impl Render for BucketEvents {
+    type Feed = BucketFeed;
+
+    fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, BucketPosition>) {
+        let start = out.len();
+        push_event(out, &event, &self.ids.tokens);
+        self.owes_id |= out.len() > start;
+        match event {
+            // An item is not sent again in the same state: every replica logs a write, at its own
+            // time.
+            FeedEvent::Item(partition, sort_key, _) => {
+                self.sent.resize(WATCH_SENT_ITEMS, 0);
+                let slot =
+                    self.hasher.hash_one((partition.hash, sort_key)) as usize % WATCH_SENT_ITEMS;
+                let event = self.hasher.hash_one(&out[start..]);
+                if std::mem::replace(&mut self.sent[slot], event) == event {
+                    out.truncate(start);
+                } else if std::mem::take(&mut self.is_id_stale) {
+                    let item = out.split_off(start);
+                    self.renew_id(out);
+                    out.extend(item);
+                }
+            }
+            FeedEvent::Reset(.., position) => {
+                self.sent.clear();
+                self.push(out, FeedEvent::Position(position));
+            }
+            FeedEvent::Position(position) => {
+                let logs = |position: &BucketPosition| {
+                    position.logs.iter().map(|at| at.log).collect::<Vec<_>>()
+                };
+                let before = self.position.replace(position.clone());
+                let has_other_logs = before.as_ref().map(logs) != Some(logs(position));
+                let is_due = std::mem::take(&mut self.owes_id) || has_other_logs;
+                self.is_id_stale = !is_due;
+                if is_due {
+                    self.renew_id(out);
+                }
+            }
+            FeedEvent::Prune { .. } | FeedEvent::Ready => {}
+        }
+    }
+
+    fn renew_id(&self, out: &mut Vec<u8>) {
+        if let Some(position) = &self.position {
+            push_id(out, &self.ids.seal(position, rand::random()));
+        }
+    }
+}
+
+/// Writes and reads the ids for one prefix of one bucket.
+#[derive(Debug)]
+pub struct BucketEventIds {
+    /// What the parts are sealed for.
+    scope: PartitionHash,
+    pub(super) tokens: TokenKey,
+}
+
+impl BucketEventIds {
+    /// The ids are valid at every node that has `tokens`.
+    pub fn new(tokens: TokenKey, bucket: BucketId, prefix: &str) -> BucketEventIds {
+        BucketEventIds {
+            scope: scope("event id", bucket, prefix),
+            tokens,
+        }
+    }
+
+    /// Reads the id that a client sends back; `None` unless it was issued for this prefix.
+    pub fn open(&self, id: &str) -> Option<BucketPosition> {
+        let (stamp, rest) = id.split_once('.')?;
+        let mut position = BucketPosition {
+            stamp: open_stamps(&self.tokens, self.scope, stamp)?.pop(),
+            ..BucketPosition::default()
+        };
+
+        let mut fields = rest.split('~');
+        for part in fields
+            .next()?
+            .split('.')
+            .take(WATCH_LOGS_MAX.div_ceil(WATCH_LOGS_PER_SEAL))
+        {
+            let sealed = self.tokens.open_marker(self.scope, part).ok()?;
+            let pairs = sealed.seen.into_iter().skip(1);
+            position.logs.extend(pairs.map(|(log, offset)| LogPosition {
+                log: LogId(log.0),
+                offset,
+            }));
+        }
+
+        if let Some(key) = fields.next() {
+            let key = decode_key(key).filter(|key| key.len() <= PARTITION_KEY_BYTES_MAX)?;
+            position.listed_upto = Some((key, fields.next().and_then(decode_sort_key)));
+        }
+        Some(position)
+    }
+
+    pub(super) fn seal(&self, position: &BucketPosition, nonce: u64) -> String {
+        let part = |first| {
+            let logs = position.logs.iter().skip(first).take(WATCH_LOGS_PER_SEAL);
+            let pairs = logs.map(|at| (WriterId(at.log.0), at.offset));
+            let seen = std::iter::once((WriterId(0), nonce)).chain(pairs).collect();
+            self.tokens.seal_marker(self.scope, &SeenMarker { seen })
+        };
+        let firsts = (0..position.logs.len().clamp(1, WATCH_LOGS_MAX)).step_by(WATCH_LOGS_PER_SEAL);
+        let stamp = seal_stamp(&self.tokens, self.scope, position.stamp.as_ref());
+        let parts: Vec<String> = std::iter::once(stamp).chain(firsts.map(part)).collect();
+        let parts = parts.join(".");
+
+        match &position.listed_upto {
+            Some((key, upto)) => {
+                format!(
+                    "{parts}~{}~{}",
+                    URL_SAFE_NO_PAD.encode(key),
+                    encode_sort_key(upto.as_ref())
+                )
+            }
+            None => parts,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::id_parts::stamp_of;
+    use super::*;
+    use proptest::prelude::*;
+    use troupe_base::ids::SortKey;
+
+    proptest! {
+        #[test]
+        fn an_id_is_read_as_it_was_written_and_only_for_its_prefix(
+            logs: Vec<(u64, u64)>, nodes: u8, listed_upto: Option<(String, String)>,
+        ) {
+            let tokens = TokenKey::new(&[1; 32]);
+            let ids = |prefix| BucketEventIds::new(tokens.clone(), BucketId([2; 32]), prefix);
+            let log = |(log, offset)| LogPosition { log: LogId(log), offset };
+            let position = BucketPosition {
+                logs: logs.into_iter().map(log).collect(),
+                stamp: (nodes > 0).then(|| stamp_of(nodes, 1)),
+                listed_upto: listed_upto.map(|(key, upto)| (key, SortKey::new(&upto).ok())),
+            };
+            let id = ids("a").seal(&position, 7);
+            prop_assert_eq!((ids("a").open(&id), ids("b").open(&id)), (Some(position), None));
+        }
+    }
+}
