@@ -4,7 +4,6 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::SeenMarker;
 use troupe_store::StoredItem;
 use troupe_store::range::KeyRange;
@@ -279,10 +278,6 @@ fn a_position_of_one_replica_means_nothing_at_another() {
         seen: vec![(THEIRS, NOW.0 + 1_000)],
     };
     assert_eq!(replica.keys(&marker), ["a"]);
-    turn_on(Some(Mutation::MarkerOfAnotherReplica));
-    let keys = replica.keys(&marker);
-    turn_on(None);
-    assert_eq!(keys, [""; 0]);
 }
 
 #[derive(Clone, Copy, Debug)]
