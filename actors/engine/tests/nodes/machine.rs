@@ -4,6 +4,7 @@
 use crate::clients;
 use crate::disk::Disk;
 use crate::node::Node;
+use crate::plan::Scenario;
 use crate::run::Run;
 use crate::trace;
 use actix::{System, SystemRunner};
@@ -101,7 +102,9 @@ impl Machine {
         }
         let has_exited = self.enter(async |node| {
             sleep(length).await;
-            self.disk.history.borrow_mut().check(&self.run, node);
+            if self.run.plan.scenario != Scenario::Rollbacks {
+                self.disk.history.borrow_mut().check(&self.run, node);
+            }
             node.has_exited()
         });
         if has_exited == Some(true) {

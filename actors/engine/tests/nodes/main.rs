@@ -8,6 +8,7 @@
 
 mod clients;
 mod disk;
+mod history;
 mod machine;
 mod network;
 mod node;
@@ -36,6 +37,7 @@ use world::World;
 const KNOWN_BUGS: &[&str] = &[
     // These were once in the engine. The seeds choose everything but the scenario.
     "LastingMarkerExpires --scenario Days",
+    "CopyTakenForLoss --scenario Days",
     "CorrectionTakenForOldClock --scenario Days",
     "ReturnedLinkTrusted --scenario Takeovers",
     "HealedLinkDistrusted --scenario Takeovers",
@@ -57,6 +59,8 @@ const KNOWN_BUGS: &[&str] = &[
     "HiddenByOwnClock --scenario Clocks",
     "TtlFromOwnClock --scenario Clocks",
     "DeletedByOwnClock --scenario Clocks",
+    "HistoryNotAdopted --scenario Rollbacks",
+    "ItemsSentBeforeTheirStamp --scenario Rollbacks --nodes 1",
 ];
 
 /// What a short test run searches for.
@@ -85,7 +89,11 @@ fn simulate(options: &Options, is_printed: bool) -> Outcome {
         run.note(format_args!("{:?}", run.plan));
 
         let mut world = World::new(&run);
-        world.play();
+        if options.scenario == Scenario::Rollbacks {
+            history::play(&mut world, Rc::clone(&run), options.episodes);
+        } else {
+            world.play();
+        }
         Outcome {
             broken: run.broken.get().cloned(),
             trace: trace::end(),
@@ -201,11 +209,12 @@ fn values_expire_on_time_under_wrong_clocks() {
     ));
 }
 
-/// When this fails, take the event out of `COSTLY_DAYS` and out of the list in the design page.
 #[test]
-#[ignore = "long: run `.ci/run simulator`"]
-fn a_moved_folder_is_still_taken_for_a_loss() {
-    assert!(search("--scenario Days --nodes 1 --only MovedFolder").is_some());
+fn followers_are_told_of_each_rollback_and_of_nothing_else() {
+    assert_all_hold(tried(
+        "--scenario Rollbacks --search 24",
+        "--scenario Rollbacks --nodes 3 --episodes 6",
+    ));
 }
 
 #[test]

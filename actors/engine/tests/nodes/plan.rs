@@ -23,6 +23,8 @@ pub(crate) enum Scenario {
     Takeovers,
     /// Values expire in a cluster, while one of its clocks is wrong by any amount.
     Clocks,
+    /// All disks go back, between steps that lose nothing. See `history`.
+    Rollbacks,
 }
 
 /// A kind of client.
@@ -94,15 +96,13 @@ pub(crate) enum Event {
     NodeDropout,
 }
 
-/// The ordinary days that break their promise. A run has them only if `--only` names them.
-pub(crate) const COSTLY_DAYS: &[Event] = &[Event::MovedFolder];
-
 impl Scenario {
-    pub(crate) const ALL: [Scenario; 4] = [
+    pub(crate) const ALL: [Scenario; 5] = [
         Scenario::Faults,
         Scenario::Days,
         Scenario::Takeovers,
         Scenario::Clocks,
+        Scenario::Rollbacks,
     ];
 
     pub(crate) fn events(self) -> &'static [Event] {
@@ -145,6 +145,7 @@ impl Scenario {
                 LinkDropout,
                 NodeDropout,
             ],
+            Scenario::Rollbacks => &[],
             Scenario::Clocks => &[
                 ClockJump,
                 Crash,
@@ -163,6 +164,7 @@ impl Scenario {
             Scenario::Days => &[1, 1, 2, 3, 3, 3, 4, 5],
             Scenario::Takeovers => &[3],
             Scenario::Clocks => &[3, 3, 3, 4],
+            Scenario::Rollbacks => &[1, 2, 2, 3, 3, 4, 5],
         }
     }
 
@@ -171,6 +173,7 @@ impl Scenario {
             Scenario::Faults | Scenario::Days => &Workload::ALL,
             Scenario::Takeovers => &[Workload::Transfers],
             Scenario::Clocks => &[Workload::Sessions],
+            Scenario::Rollbacks => &[],
         }
     }
 
@@ -288,10 +291,10 @@ impl Plan {
 
         let mut events = self.scenario.events().to_vec();
         events.retain(is_possible);
-        events.retain(|it| !COSTLY_DAYS.contains(it));
         let count = match self.scenario {
             Scenario::Faults | Scenario::Days => 2 + random.below(3),
             Scenario::Takeovers | Scenario::Clocks => 1 + random.below(2),
+            Scenario::Rollbacks => 0,
         };
         let mut events = some_of(events, count, random);
 
@@ -299,7 +302,7 @@ impl Plan {
         match self.scenario {
             Scenario::Faults => events.push(Event::LayoutChange),
             Scenario::Clocks => events.push(Event::ClockJump),
-            Scenario::Days | Scenario::Takeovers => {}
+            Scenario::Days | Scenario::Takeovers | Scenario::Rollbacks => {}
         }
         events.retain(is_possible);
         events
@@ -337,7 +340,7 @@ impl Plan {
                 last.start + random.between(0, 6000),
                 random.between(50, 9000),
             ),
-            Scenario::Days => (
+            Scenario::Days | Scenario::Rollbacks => (
                 last.end + random.between(500, 6000),
                 random.between(50, 8000),
             ),
@@ -360,7 +363,14 @@ impl Plan {
     }
 
     pub(crate) fn copies(&self) -> usize {
-        self.nodes.min(3)
+        // Only with a single copy does one layout change replace all replicas of a shard.
+        let is_unreplicated =
+            self.scenario == Scenario::Rollbacks && self.nodes == 2 && self.unlucky == 0;
+        if is_unreplicated {
+            1
+        } else {
+            self.nodes.min(3)
+        }
     }
 
     /// The time of a flush on a sound disk.
@@ -383,6 +393,12 @@ impl Plan {
 
     pub(crate) fn loses_data(&self) -> bool {
         self.episodes.iter().any(|it| it.event.loses_data())
+    }
+
+    /// Whether a node may start on a copy of its folder that no peer can confirm.
+    pub(crate) fn may_sign_out(&self) -> bool {
+        let has = |event| self.episodes.iter().any(|it| it.event == event);
+        has(Event::OlderDisk) || (has(Event::MovedFolder) && self.nodes == 1)
     }
 
     /// A clock that is going to be corrected is wrong from the start.

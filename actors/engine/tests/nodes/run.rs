@@ -48,7 +48,9 @@ pub(crate) enum Promise {
     RevocationsHold,
     /// A watch gets ready after a bounded number of pages.
     WatchesCatchUp,
-    /// Unless a disk was lost or restored, no follower is told `lost` and no user is signed out.
+    /// A follower that has seen what the cluster lacks is told `lost` before anything else.
+    LossIsReported,
+    /// No other follower is, and a copy that peers confirm signs no user out.
     NoLossIsInvented,
     /// A cluster that has settled serves every call, and needs no operator.
     CallsAreServed,

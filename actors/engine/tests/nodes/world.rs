@@ -19,13 +19,13 @@ const NIGHT_MS: u64 = 8 * 60 * MINUTE_MS;
 
 /// From the backup to the first episode. By then the peers have saved that the node is ahead of
 /// its backup. Before that, nobody could notice a restore.
-const BACKUP_AGE_MS: u64 = 8000;
+pub(crate) const BACKUP_AGE_MS: u64 = 8000;
 
 /// How long every call must succeed.
 const SETTLED_MS: u64 = 10_000;
 
 /// How long anti-entropy may take to refill a disk, to move shards, or to make replicas equal.
-const REPAIR_MS_MAX: u64 = 10 * MINUTE_MS;
+pub(crate) const REPAIR_MS_MAX: u64 = 10 * MINUTE_MS;
 
 /// Five undisturbed transactions on the slowest links and disks of [`Scenario::Takeovers`].
 const FIVE_TRANSACTIONS_MS: u64 = 5 * 300;
@@ -34,7 +34,7 @@ const TAKEOVER_MS_MAX: u64 = 5000 + FIVE_TRANSACTIONS_MS;
 
 pub(crate) struct World {
     run: Rc<Run>,
-    machines: Vec<Machine>,
+    pub(crate) machines: Vec<Machine>,
     backups: Vec<Disk>,
     /// Since when the only fault has lasted, and the machines whose clients it may stop.
     takeover: Option<(u64, Range<usize>)>,
@@ -104,7 +104,7 @@ impl World {
         Some(())
     }
 
-    fn found(&mut self) -> Option<()> {
+    pub(crate) fn found(&mut self) -> Option<()> {
         self.machines.iter_mut().for_each(Machine::start);
         self.wait(MINUTE_MS, Promise::CallsAreServed, |world| {
             let serves =
@@ -126,7 +126,7 @@ impl World {
         self.run.phase.set(phase);
     }
 
-    fn alarm(&self) -> Option<String> {
+    pub(crate) fn alarm(&self) -> Option<String> {
         self.machines
             .iter()
             .enumerate()
@@ -299,7 +299,7 @@ impl World {
     }
 
     /// Stops the nodes gracefully, all at once.
-    fn stop(&mut self, machines: Range<usize>) -> Option<()> {
+    pub(crate) fn stop(&mut self, machines: Range<usize>) -> Option<()> {
         let running: Vec<usize> = machines
             .filter(|at| self.machines[*at].has_process())
             .collect();
@@ -321,7 +321,7 @@ impl World {
     }
 
     /// Lets time pass until there is no `obstacle`. One that outlasts `ms_max` breaks `promise`.
-    fn wait(
+    pub(crate) fn wait(
         &mut self,
         ms_max: u64,
         promise: Promise,
@@ -337,7 +337,7 @@ impl World {
         Some(())
     }
 
-    fn pass(&mut self, ms: u64) -> Option<()> {
+    pub(crate) fn pass(&mut self, ms: u64) -> Option<()> {
         let end_ms = self.run.now_ms() + ms;
         while self.run.broken.get().is_none() {
             if self.run.now_ms() >= end_ms {

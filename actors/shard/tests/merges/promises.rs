@@ -253,6 +253,33 @@ fn a_promise_has_no_value_that_the_leader_knows() {
     assert_eq!(sent.state_hash(), item.state_hash());
 }
 
+/// Regression: a promise that was cut before the row that differs seemed to report nothing.
+#[test]
+fn an_offer_is_not_accepted_over_a_row_that_is_too_large_to_report() {
+    let mut request = prepare_after(5, id(5, 7), &[("a", Some(0)), ("k", Some(0))]);
+    let RegisterRequest::Prepare { offer, .. } = &mut request else {
+        panic!()
+    };
+    *offer = Some(Box::new(Register {
+        promised: ballot(5),
+        accepted: id(5, 9),
+        open: Some(proposal(id(5, 9), &decided(9))),
+        ..Register::default()
+    }));
+
+    let mut replica = Replica::new();
+    let large = vec![0; troupe_base::limits::PROPOSAL_BYTES_MAX + 1].leak();
+    replica.merge(&states(
+        "k",
+        &value(WriterId(77), 1, large),
+        Context::empty(),
+    ));
+    replica.commit();
+
+    let (reply, _) = replica.ask(&request, false);
+    assert_eq!(promise_of(reply).items, [None]);
+}
+
 #[test]
 fn an_offer_is_accepted_only_by_a_complete_replica_that_has_nothing_to_report() {
     let offered = Register {

@@ -116,7 +116,7 @@ impl<P: Clone + Send> Device<P> {
             let outcome = feed
                 .next_page(usize::MAX, &mut |event| self.apply(&event))
                 .await;
-            if self.was_told_lost && !run.plan.loses_data() {
+            if self.was_told_lost {
                 run.fail(Promise::NoLossIsInvented, "a follower is told `lost`");
             }
             if self.is_ready {

@@ -64,7 +64,7 @@ pub(super) async fn authenticate(client: &Client) -> Served {
 
     let snapshot = engine.control.snapshot();
     let key = snapshot.key_by_id(KEY).ok_or("the access key is unknown")?;
-    if snapshot.all_revoked_up_to_ms(key, now).is_some() && !run.plan.loses_data() {
+    if snapshot.all_revoked_up_to_ms(key, now).is_some() && !run.plan.may_sign_out() {
         run.fail(Promise::NoLossIsInvented, "every user is signed out");
     }
     Ok(())

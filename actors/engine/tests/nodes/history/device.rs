@@ -38,13 +38,20 @@ pub(super) async fn write(engine: &Engine, note: u64) -> Result<(), Box<dyn Erro
     };
     let layout = engine.replicas.layout();
     let shard = write.partition.shard();
-    engine.replicas.write(&layout, shard, Arc::new(vec![write])).await?;
+    engine
+        .replicas
+        .write(&layout, shard, Arc::new(vec![write]))
+        .await?;
     Ok(())
 }
 
 impl Cursor {
     /// Catches up. A watch breaks off right after `items_max` items.
-    pub(super) async fn follow(&mut self, engine: &Engine, items_max: usize) -> Result<Received, ReadError> {
+    pub(super) async fn follow(
+        &mut self,
+        engine: &Engine,
+        items_max: usize,
+    ) -> Result<Received, ReadError> {
         let replicas = &engine.replicas;
         match self {
             Cursor::Marker(marker) => poll(engine, marker).await,
@@ -98,10 +105,16 @@ async fn poll(engine: &Engine, marker: &mut SeenMarker) -> Result<Received, Read
     }
 }
 
-async fn poll_once(engine: &Engine, marker: &mut SeenMarker, received: &mut Received) -> Result<(), ReadError> {
+async fn poll_once(
+    engine: &Engine,
+    marker: &mut SeenMarker,
+    received: &mut Received,
+) -> Result<(), ReadError> {
     let now = engine.replicas.time().now().earliest;
     let notes = partition(NOTES);
-    let changes = engine.replicas.changes(&notes, KeyRange::all(), marker.clone());
+    let changes = engine
+        .replicas
+        .changes(&notes, KeyRange::all(), marker.clone());
     let mut changes = changes.await?;
 
     let mut apply = |change: RangeChange<'_>| match change {

@@ -65,8 +65,9 @@ struct Game<'w> {
     may_sign_out: bool,
 }
 
-/// Plays so many steps in a cluster that was just founded.
+/// Founds a cluster, and plays so many steps.
 pub(crate) fn play(world: &mut World, run: Rc<Run>, steps: usize) -> Option<()> {
+    world.found()?;
     let mut game = Game::new(world, run);
     game.take(Step::Snapshot)?;
     for _ in 0..steps {
@@ -168,7 +169,8 @@ impl<'w> Game<'w> {
 
         self.world.machines.iter_mut().for_each(Machine::start);
         self.world.pass(1000)?;
-        self.world.wait(REPAIR_MS_MAX, Promise::CallsAreServed, World::alarm)
+        self.world
+            .wait(REPAIR_MS_MAX, Promise::CallsAreServed, World::alarm)
     }
 
     fn roll_back(&mut self, machines: Range<usize>) {
@@ -220,9 +222,8 @@ impl<'w> Game<'w> {
     fn connect(&mut self, number: usize) -> Option<()> {
         let items_max = self.run.pick(&[1, usize::MAX]);
         let mut cursor = self.devices[number].cursor.clone();
-        let (received, cursor) = self.call(async move |engine| {
-            Ok((cursor.follow(&engine, items_max).await?, cursor))
-        })?;
+        let (received, cursor) =
+            self.call(async move |engine| Ok((cursor.follow(&engine, items_max).await?, cursor)))?;
 
         let device = &mut self.devices[number];
         let what = format!("device {number} with {:?}: {received:?}", device.cursor);
@@ -247,10 +248,13 @@ impl<'w> Game<'w> {
         let are_signed_out = |engine: &Engine| {
             let snapshot = engine.control.snapshot();
             let key = snapshot.key_by_id(KEY).expect("the node has no alarm");
-            snapshot.all_revoked_up_to_ms(key, self.run.true_wall()).is_some()
+            snapshot
+                .all_revoked_up_to_ms(key, self.run.true_wall())
+                .is_some()
         };
         if !self.may_sign_out && self.world.machines[0].with_engine(are_signed_out) == Some(true) {
-            self.run.fail(Promise::NoLossIsInvented, "every user is signed out");
+            self.run
+                .fail(Promise::NoLossIsInvented, "every user is signed out");
         }
     }
 
@@ -272,7 +276,12 @@ impl<'w> Game<'w> {
             actix_rt::spawn(async move { slot.replace(Some(call(engine).await)) })
         });
 
-        let is_open = |_: &World| outcome.borrow().is_none().then(|| "a call hangs".to_owned());
+        let is_open = |_: &World| {
+            outcome
+                .borrow()
+                .is_none()
+                .then(|| "a call hangs".to_owned())
+        };
         self.world.wait(30_000, Promise::CallsAreServed, is_open)?;
         let failed = |error| self.run.fail(Promise::CallsAreServed, error);
         outcome.take()?.map_err(failed).ok()
