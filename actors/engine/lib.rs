@@ -137,6 +137,7 @@ impl Engine {
             .timelines()
             .begin(Timeline::new(rng.next_u64()));
         let control = start_control(node, &stores, &peers, on_cluster, &settings, &mut rng).await?;
+
         let EngineStores {
             store,
             lane,
@@ -158,6 +159,7 @@ impl Engine {
             quotas: quotas.lookup(),
         };
         let shards = Shards::start(parts, &mut rng)?;
+
         let about = settings.about.clone();
         let seed = rng.next_u64();
         let (membership, membership_service) = Membership::start(
@@ -185,6 +187,7 @@ impl Engine {
             .await;
         let data_loss_task = actix_rt::spawn(forwarding).abort_handle();
 
+        // Background work.
         let layout = current_layout(&control);
         let thread = &settings.background_thread;
         let expirer = expiries::start(node, shards.clone(), Arc::clone(&layout), thread);
@@ -215,6 +218,7 @@ impl Engine {
         ));
         actix_rt::spawn(quotas.keep_refreshing(replicas.clone()));
 
+        // What the node serves to its peers.
         let roles = control.clone();
         let lane = shards.lane().clone();
         let holders = control.clone();
@@ -230,6 +234,7 @@ impl Engine {
                 Arc::new(MergeServer::new(shards.clone(), holds)),
             )
             .with(Subsystem::AntiEntropy, Arc::new(entropy_service));
+
         let engine = Engine {
             control,
             shards,

@@ -132,7 +132,7 @@ impl StampKeeper {
     /// Extends a stamp that was just renewed over a snapshot that this node has taken since.
     pub(crate) fn with_own_progress(&self, mut stamp: Stamp) -> Stamp {
         let own = NodeTag::of(self.router.node());
-        let last = self.router.history().progress().last;
+        let last = self.router.shards().store().timelines().last_change();
         for (_, change) in stamp.changes.iter_mut().filter(|(node, _)| *node == own) {
             *change = last;
         }

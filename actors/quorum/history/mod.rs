@@ -32,6 +32,17 @@ pub struct StoreProgress {
     pub last: StoreChange,
 }
 
+impl StoreProgress {
+    /// Covers all that was read from this node's store before the call.
+    pub fn of(shards: &Shards) -> StoreProgress {
+        let timelines = shards.store().timelines();
+        StoreProgress {
+            running: timelines.running(),
+            last: timelines.last_change(),
+        }
+    }
+}
+
 /// The content of [`Message::History`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct HistoryQuery {
@@ -90,14 +101,6 @@ impl History {
             is_unconfirmed_copy: AtomicBool::default(),
             rollback_after_ms: AtomicU64::default(),
             rollback_proved: Notify::new(),
-        }
-    }
-
-    /// Covers all that was read from this node's store before the call.
-    pub fn progress(&self) -> StoreProgress {
-        StoreProgress {
-            running: self.timelines().running(),
-            last: self.timelines().last_change(),
         }
     }
 
@@ -244,7 +247,7 @@ pub fn answer(router: &Router, query: &HistoryQuery) -> HistoryAnswer {
     };
     let vouched = query.changes.iter().map(|it| history.shards_with(*it));
     HistoryAnswer {
-        progress: history.progress(),
+        progress: StoreProgress::of(router.shards()),
         complete,
         vouched: vouched.collect(),
         entries,

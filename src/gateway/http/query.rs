@@ -114,6 +114,7 @@ impl<'a> Query<'a> {
             ("tokens", self.has_tokens),
             ("stamp", self.stamp.is_some()),
         ];
+
         let known = known
             .into_iter()
             .filter_map(|(name, is_given)| is_given.then_some(name));

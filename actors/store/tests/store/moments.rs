@@ -175,7 +175,7 @@ fn no_row_of_a_relaxed_journal_reaches_the_tree_before_its_record_is_synced() {
 }
 
 #[test]
-fn no_table_hides_a_newer_tree_and_no_row_is_in_neither() {
+fn snapshots_during_checkpoints_see_no_stale_row_and_miss_none() {
     for rows_before in 0..8 {
         for steps_meanwhile in 0..17 {
             check(rows_before, steps_meanwhile);
