@@ -644,8 +644,11 @@ impl ShardCore {
                     ..promise
                 };
 
+                // A promise that was cut to size says nothing of the rows after the cut.
+                let is_whole =
+                    promise.items.len() == items.len() && promise.outcomes.len() == ids.len();
                 match offer {
-                    Some(offer) if promise.tells_nothing_new(*finished) => {
+                    Some(offer) if is_whole && promise.tells_nothing_new(*finished) => {
                         register.join(offer);
                         RegisterReply::Accepted { is_complete }
                     }
