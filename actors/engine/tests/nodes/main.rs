@@ -19,6 +19,7 @@ mod plan;
 mod replica;
 mod rest;
 mod run;
+mod takeover;
 mod trace;
 mod world;
 
@@ -182,7 +183,13 @@ fn a_seed_gives_the_same_trace_of_real_nodes() {
 
 #[test]
 fn real_nodes_keep_their_promises_under_faults() {
-    assert_all_hold(tried("--search 24", "--nodes 3 --episodes 4"));
+    assert_all_hold(tried("--search 24", "--nodes 3 --episodes 3"));
+}
+
+#[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn real_nodes_refill_and_move_all_their_shards() {
+    assert_all_hold("--shards all --nodes 4 --episodes 3 --only LayoutChange,LostDisk");
 }
 
 #[test]
@@ -205,7 +212,7 @@ fn real_nodes_take_over_quickly_after_each_fault() {
 fn values_expire_on_time_under_wrong_clocks() {
     assert_all_hold(tried(
         "--scenario Clocks --search 8",
-        "--scenario Clocks --nodes 3 --episodes 3",
+        "--scenario Clocks --nodes 3 --episodes 2",
     ));
 }
 

@@ -11,6 +11,7 @@ const USAGE: &str = "the options are:
   --only NAME,NAME    these events and no others
   --workload NAME     this kind of client and no other
   --episodes NUMBER   how many happen; fewer make a failing run shorter
+  --shards all        background work also visits the empty shards, which is far slower
   --mutation NAME     switches a known bug on; a search ends when it is found
   --search NUMBER     tries so many seeds, and prints a line for each in place of the trace";
 
@@ -22,6 +23,7 @@ pub(crate) struct Options {
     pub(crate) only: Vec<Event>,
     pub(crate) workload: Option<Workload>,
     pub(crate) episodes: usize,
+    pub(crate) maintains_all_shards: bool,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) search: Option<u64>,
 }
@@ -35,6 +37,7 @@ impl Options {
             only: Vec::new(),
             workload: None,
             episodes: 10,
+            maintains_all_shards: false,
             mutation: None,
             search: None,
         }
@@ -55,6 +58,7 @@ impl Options {
                 ("--search", Ok(seeds)) => options.search = Some(seeds),
                 ("--scenario", _) => options.scenario = named(&Scenario::ALL, value),
                 ("--workload", _) => options.workload = Some(named(&Workload::ALL, value)),
+                ("--shards", _) if value == "all" => options.maintains_all_shards = true,
                 ("--mutation", _) => options.mutation = Some(named(Mutation::ALL, value)),
                 ("--only", _) => options
                     .only
@@ -88,6 +92,9 @@ impl fmt::Display for Options {
         if let Some(workload) = self.workload {
             write!(f, " --workload {workload:?}")?;
         }
+        if self.maintains_all_shards {
+            write!(f, " --shards all")?;
+        }
         if let Some(mutation) = self.mutation {
             write!(f, " --mutation {mutation:?}")?;
         }
@@ -99,13 +106,13 @@ impl fmt::Display for Options {
 
 fn named<T: Copy + Debug>(all: &[T], name: &str) -> T {
     let found = all.iter().find(|it| format!("{it:?}") == name);
-    *found.unwrap_or_else(|| panic!("`{name}` is none of {all:?}"))
+    *found.unwrap_or_else(|| panic!("`{name}` is not one of {all:?}"))
 }
 
 #[test]
 fn the_printed_options_name_the_same_run() {
     let text = "--scenario Days --seed 7 --nodes 2 --only Night,Sleep --workload Jobs \
-                --mutation MergeReplaces";
+                --shards all --mutation MergeReplaces";
     let options = Options::parse(text);
     assert_eq!(options.only, [Event::Night, Event::Sleep]);
     assert_eq!(Options::parse(&options.to_string()), options);

@@ -260,13 +260,13 @@ impl Plan {
             scenario,
             nodes,
             storage_nodes: nodes.min(3 + random.below(3)),
-            latency_ms: *random.pick(&[2, 5, 15]),
+            latency_ms: *random.pick(&[4, 8, 15]),
             flush_ms: *random.pick(&[0, 3, 15]),
             unlucky: random.below(nodes.min(3)),
             condition: scenario.draw_condition(nodes, random),
             workloads: some_of(scenario.workloads().to_vec(), 2, random),
             tombstone_delay_ms: *random.pick(&[10_000, TOMBSTONE_DELAY_MS_DEFAULT]),
-            maintains_all_shards: random.percent(3),
+            maintains_all_shards: options.maintains_all_shards,
             episodes: Vec::new(),
         };
         if let Some(workload) = options.workload {
@@ -343,6 +343,11 @@ impl Plan {
             Scenario::Days | Scenario::Rollbacks => (
                 last.end + random.between(500, 6000),
                 random.between(50, 8000),
+            ),
+            // Both links have to fail, and to return.
+            Scenario::Takeovers if event == Event::WrongMtu => (
+                last.end + random.between(2000, 4000),
+                random.between(7000, 20_000),
             ),
             Scenario::Takeovers => (
                 last.end + random.between(2000, 4000),

@@ -5,6 +5,7 @@ use crate::machine::{Machine, Pause};
 use crate::network::Route;
 use crate::plan::{Episode, Event, Scenario};
 use crate::run::{Phase, Promise, Run};
+use crate::takeover::Takeover;
 use crate::{clients, operator, rest, trace};
 use std::ops::Range;
 use std::rc::Rc;
@@ -13,6 +14,9 @@ use troupe_test_kit::disk::space::Space;
 
 /// The longest turn. What a node sends arrives after its turn, so this adds to the latency.
 const TURN_MS_MAX: u64 = 40;
+
+/// The same while no client calls.
+const IDLE_TURN_MS_MAX: u64 = 100;
 
 const MINUTE_MS: u64 = 60_000;
 const NIGHT_MS: u64 = 8 * 60 * MINUTE_MS;
@@ -27,17 +31,11 @@ const SETTLED_MS: u64 = 10_000;
 /// How long anti-entropy may take to refill a disk, to move shards, or to make replicas equal.
 pub(crate) const REPAIR_MS_MAX: u64 = 10 * MINUTE_MS;
 
-/// Five undisturbed transactions on the slowest links and disks of [`Scenario::Takeovers`].
-const FIVE_TRANSACTIONS_MS: u64 = 5 * 300;
-
-const TAKEOVER_MS_MAX: u64 = 5000 + FIVE_TRANSACTIONS_MS;
-
 pub(crate) struct World {
     run: Rc<Run>,
     pub(crate) machines: Vec<Machine>,
     backups: Vec<Disk>,
-    /// Since when the only fault has lasted, and the machines whose clients it may stop.
-    takeover: Option<(u64, Range<usize>)>,
+    takeover: Option<Takeover>,
     /// The time that has passed in turns, and so without nights.
     pub(crate) simulated_ms: u64,
 }
@@ -169,13 +167,7 @@ impl World {
         let run = Rc::clone(&self.run);
         run.note(format_args!("begins: {episode:?}"));
         if run.plan.scenario == Scenario::Takeovers {
-            // Both ends of one cut link still reach a majority.
-            let victims = if episode.event == Event::LinkDropout {
-                0..0
-            } else {
-                episode.machines.clone()
-            };
-            self.takeover = Some((run.now_ms(), victims));
+            self.takeover = Some(Takeover::begin(&run, episode));
         }
         if matches!(
             episode.event,
@@ -344,7 +336,9 @@ impl World {
                 return Some(());
             }
             self.give_turns();
-            self.check_takeover();
+            if let Some(takeover) = &mut self.takeover {
+                takeover.check(&self.run);
+            }
             if let Some(panic) = trace::take_panic() {
                 self.run.fail(Promise::NothingPanics, panic);
             }
@@ -357,29 +351,15 @@ impl World {
         let Run { network, plan, .. } = &*self.run;
         let now_ms = self.run.now_ms();
         let quiet_ms = network.deliver(now_ms) - now_ms;
-        let turn_ms = quiet_ms.clamp(plan.latency_ms, TURN_MS_MAX);
+        let turn_ms = match self.run.phase.get() {
+            Phase::Settling | Phase::Resting => quiet_ms.clamp(TURN_MS_MAX, IDLE_TURN_MS_MAX),
+            _ => quiet_ms.clamp(plan.latency_ms, TURN_MS_MAX),
+        };
 
         for machine in &mut self.machines {
             machine.take_turn(Duration::from_millis(turn_ms));
         }
         self.run.advance(turn_ms);
         self.simulated_ms += turn_ms;
-    }
-
-    fn check_takeover(&self) {
-        let Some((began_ms, victims)) = &self.takeover else {
-            return;
-        };
-        for (machine, since_ms) in self.run.oracles.bank.borrow().waiting() {
-            // After the takeover, a sound leader serves at the usual pace.
-            let due_ms = (began_ms + TAKEOVER_MS_MAX).max(since_ms + FIVE_TRANSACTIONS_MS);
-            if self.run.now_ms() > due_ms && !victims.contains(&machine) {
-                let waited_ms = self.run.now_ms() - since_ms;
-                self.run.fail(
-                    Promise::TakeoversAreQuick,
-                    format_args!("a client of node {machine} has waited for {waited_ms} ms"),
-                );
-            }
-        }
     }
 }

@@ -1,0 +1,58 @@
+//! How long one fault may stop the transactions of the nodes that it has not struck.
+
+use crate::plan::{Episode, Event};
+use crate::run::{Promise, Run};
+use std::collections::BTreeMap;
+
+/// What `docs/reference/guarantees.md` allows for each fault.
+const FAULT_MS: u64 = 5000;
+
+/// What it adds: five undisturbed transactions, on the slowest links and disks of the scenario.
+const FIVE_TRANSACTIONS_MS: u64 = 5 * 300;
+
+/// Lasts as long as its fault.
+pub(crate) struct Takeover {
+    fault: Episode,
+    began_ms: u64,
+    /// How long each slow call has waited, by its machine and its beginning.
+    slow_calls: BTreeMap<usize, BTreeMap<u64, u64>>,
+}
+
+impl Takeover {
+    pub(crate) fn begin(run: &Run, fault: &Episode) -> Takeover {
+        Takeover {
+            fault: fault.clone(),
+            began_ms: run.now_ms(),
+            slow_calls: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn check(&mut self, run: &Run) {
+        let event = self.fault.event;
+        for (machine, since_ms) in run.oracles.bank.borrow().waiting() {
+            // Both ends of one cut link still reach a majority.
+            let is_victim = self.fault.machines.contains(&machine) && event != Event::LinkDropout;
+            let waited_ms = run.now_ms() - since_ms.max(self.began_ms);
+            if is_victim || waited_ms <= FIVE_TRANSACTIONS_MS {
+                continue;
+            }
+
+            let calls = self.slow_calls.entry(machine).or_default();
+            calls.insert(since_ms, waited_ms);
+            let is_late = if event == Event::WrongMtu {
+                // It is one fault for each of two links, at that link's first large packet.
+                calls.values().sum::<u64>() > 2 * FAULT_MS + FIVE_TRANSACTIONS_MS
+            } else {
+                // After the takeover, a sound leader serves at the usual pace.
+                run.now_ms() > self.began_ms + FAULT_MS + FIVE_TRANSACTIONS_MS
+            };
+            if is_late {
+                let waits = calls.values();
+                run.fail(
+                    Promise::TakeoversAreQuick,
+                    format_args!("{event:?}: node {machine} has waited for {waits:?} ms"),
+                );
+            }
+        }
+    }
+}
