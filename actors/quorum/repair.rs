@@ -3,6 +3,7 @@
 use crate::router::Router;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::ids::{NodeId, Partition, SortKey};
 use troupe_base::limits::READ_REPAIR_TIMEOUT_MS;
@@ -50,12 +51,14 @@ pub fn read_repair<'a>(
     let answer = router
         .peers()
         .request(node, Link::Request, Subsystem::Merge, body, deadline);
+    let history = Arc::clone(router.history());
     Box::pin(async move {
-        let answer = answer
-            .await
-            .ok()
-            .and_then(|body| MergeAnswer::decode(&body).ok());
-        answer == Some(MergeAnswer::Stored)
+        let decoded = answer.await.map(|body| MergeAnswer::decode_all(&body, 1));
+        let Ok(Ok((progress, answers))) = decoded else {
+            return false;
+        };
+        history.hear(node, progress);
+        answers == [MergeAnswer::Stored]
     })
 }
 

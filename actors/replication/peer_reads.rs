@@ -7,7 +7,6 @@ use troupe_base::account::processor::in_turns;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, SortKey, WriterId};
 use troupe_control::layout::ShardSet;
 use troupe_quorum::ReadError;
-use troupe_quorum::history::StoreProgress;
 use troupe_quorum::local_replica::{self, PageReply, PageRequest, Pages, Vote};
 use troupe_quorum::message::{
     ChangedKeysAnswer, DigestAnswer, Message, MessageError, PageAnswer, PageForm, PageRows,
@@ -20,6 +19,7 @@ use troupe_quorum::page::partitions::PartitionsPage;
 use troupe_quorum::router::Router;
 use troupe_store::StoreError;
 use troupe_store::segments::SegmentSet;
+use troupe_store::timelines::StoreProgress;
 use troupe_transport::Refusal;
 
 /// An encoded answer, or why there is none.
@@ -149,7 +149,7 @@ impl<'r> PeerReads<'r> {
 
         let shards = self.router.shards();
         let pages = local_replica::pages(shards, request, form, |vote| {
-            encode_pages(&vote, StoreProgress::of(shards))
+            encode_pages(&vote, shards.store().timelines().progress())
         });
         self.or_failed(in_turns(pin!(pages)).await)
     }

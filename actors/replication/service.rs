@@ -375,7 +375,7 @@ impl Inner {
             reach,
             since,
             hashes,
-            progress: history::StoreProgress::of(shards),
+            progress: shards.store().timelines().progress(),
         }
         .encode())
     }

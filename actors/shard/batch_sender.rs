@@ -303,10 +303,11 @@ impl MergeSender {
         let runtime = Handle::current();
         let ids: CorrelationIds = merges.iter().flat_map(|merge| merge.ids.iter()).collect();
         let on_outcome: OnOutcome = Box::new(move |outcome| {
-            let answers = outcome
+            let (_, answers) = outcome
                 .ok()
-                .and_then(|body| MergeAnswer::decode_all(&body, merges.len()).ok());
-            for (mut merge, answer) in merges.into_iter().zip(answers.unwrap_or_default()) {
+                .and_then(|body| MergeAnswer::decode_all(&body, merges.len()).ok())
+                .unwrap_or_default();
+            for (mut merge, answer) in merges.into_iter().zip(answers) {
                 merge.is_durable = answer == MergeAnswer::Stored;
                 let theirs = match answer {
                     MergeAnswer::OtherClock(theirs) => Some(theirs),

@@ -8,7 +8,7 @@
 //! clock   = pairs varint ‖ (writer varint ‖ time varint)*   ascending by writer, once for all states
 //! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
 //! outcomes = [(time varint ‖ hash[16] ‖ len ‖ outcome)] ‖ [(first varint ‖ last varint)]    the latter are forgotten
-//! answer  = (0 stored | 1 ‖ WriteError | 2 ‖ clock | 3)+    one for each message, in their order
+//! answer  = progress ‖ (0 stored | 1 ‖ WriteError | 2 ‖ clock | 3)+    one for each merge, in their order
 //! ```
 //!
 //! The order of the variants is the wire format, so new ones are appended. Every length is checked
@@ -25,6 +25,7 @@ use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, SHARD_COUNT};
 use troupe_causality::Context;
 use troupe_store::outcomes::Outcomes;
+use troupe_store::timelines::StoreProgress;
 
 /// A [`MergeRequest`] as it is sent.
 #[derive(Serialize, Deserialize)]
@@ -200,30 +201,23 @@ pub(super) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
 }
 
 impl MergeAnswer {
-    pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a vector grows")
+    /// Encodes the answers to several merges as one body. `progress` is that after the merges, so a
+    /// follower's stamp can cover a read repair.
+    pub fn encode_all(progress: StoreProgress, answers: &[MergeAnswer]) -> Vec<u8> {
+        let mut body = to_bytes(&progress);
+        body.extend(answers.iter().flat_map(to_bytes));
+        body
     }
 
-    /// Decodes what [`MergeAnswer::encode`] wrote.
-    pub fn decode(body: &[u8]) -> Result<MergeAnswer, MalformedMerge> {
-        MergeAnswer::decode_all(body, 1)?
-            .pop()
-            .ok_or(MalformedMerge)
-    }
-
-    /// Encodes the answers to several merges as one body.
-    pub fn encode_all(answers: impl IntoIterator<Item = MergeAnswer>) -> Vec<u8> {
-        answers
-            .into_iter()
-            .flat_map(|answer| answer.encode())
-            .collect()
-    }
-
-    /// Decodes `count` answers.
+    /// Decodes the progress and `count` answers.
     ///
     /// # Errors
     /// [`MalformedMerge`], also if there are more or fewer.
-    pub fn decode_all(mut body: &[u8], count: usize) -> Result<Vec<MergeAnswer>, MalformedMerge> {
+    pub fn decode_all(
+        body: &[u8],
+        count: usize,
+    ) -> Result<(StoreProgress, Vec<MergeAnswer>), MalformedMerge> {
+        let (progress, mut body) = postcard::take_from_bytes(body).map_err(|_| MalformedMerge)?;
         let mut answers = Vec::with_capacity(count);
         for _ in 0..count {
             let answer;
@@ -231,7 +225,7 @@ impl MergeAnswer {
             answers.push(answer);
         }
         if body.is_empty() {
-            Ok(answers)
+            Ok((progress, answers))
         } else {
             Err(MalformedMerge)
         }

@@ -74,7 +74,8 @@ impl PeerService for MergeServer {
                     shards.published(shard).set_stored_proposal(proposal.id);
                 }
             }
-            Ok(MergeAnswer::encode_all(answers).into())
+            let progress = shards.store().timelines().progress();
+            Ok(MergeAnswer::encode_all(progress, &answers).into())
         }
         .boxed()
     }

@@ -12,6 +12,7 @@ use crate::StoreError;
 use crate::group::Group;
 use crate::keys::environment::{decode_u64, decode_u64s, encode_u64, encode_u64s};
 use crate::rows::{Keyspace, RowView};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Mutex;
@@ -21,6 +22,14 @@ use troupe_causality::{StoreChange, Timeline};
 pub(crate) const NAME: &str = "history";
 
 const ADOPTED_KEY: &[u8] = b"adopted";
+
+/// How far a store had come when it answered a peer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct StoreProgress {
+    /// Tells an answer that was overtaken from one after a rollback.
+    pub running: Timeline,
+    pub last: StoreChange,
+}
 
 /// The rows of the history, in memory. No method waits for the disk.
 #[derive(Debug, Default)]
@@ -41,14 +50,18 @@ impl Timelines {
         lock(&self.0).running = Some(timeline);
     }
 
-    /// The timeline that began last.
-    pub fn running(&self) -> Timeline {
-        lock(&self.0).running.unwrap_or_default()
-    }
-
     /// Covers every snapshot that was taken before this call. Its position is 0 if there is none.
     pub fn last_change(&self) -> StoreChange {
         lock(&self.0).last
+    }
+
+    /// Covers all that was read or committed before this call.
+    pub fn progress(&self) -> StoreProgress {
+        let state = lock(&self.0);
+        StoreProgress {
+            running: state.running.unwrap_or_default(),
+            last: state.last,
+        }
     }
 
     /// Whether this store has made the change, and still has it.

@@ -17,6 +17,7 @@ use troupe_base::limits::{
     CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_INDEX_BYTES_MAX, WATCH_PARTITIONS_AHEAD,
 };
 use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::process::used_shards;
 use troupe_causality::{SeenMarker, Stamp};
 use troupe_control::layout::ShardSet;
 use troupe_quorum::ReadError;
@@ -140,9 +141,10 @@ impl BucketFeed {
             }
         };
 
-        let mut stamps = StampKeeper::new(&router, ShardSet::ALL);
+        let shards: ShardSet = used_shards().into_iter().collect();
+        let mut stamps = StampKeeper::new(&router, shards);
         if let Some(stamp) = &stamp {
-            stamps.add(ShardSet::ALL, stamp);
+            stamps.add(shards, stamp);
         }
 
         BucketFeed {

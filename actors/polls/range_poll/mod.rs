@@ -25,7 +25,6 @@ use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Expiry, Item, SeenMarker, Stamp};
 use troupe_control::layout::Layout;
 use troupe_quorum::ReadError;
-use troupe_quorum::history::{self, HistoryQuery};
 use troupe_quorum::local_replica::{self, PageRequest};
 use troupe_quorum::message::{
     AwaitedState, ChangedKeysAnswer, ChangesAnswer, Message, WireHash, WireRange, WireSelection,
@@ -622,9 +621,6 @@ async fn store_page(
         }
     }
 
-    // The stamp must cover the repairs, and their answers do not say how far the stores have come.
-    let query = &HistoryQuery::default();
-    join_all(stored.iter().map(|node| history::ask(router, *node, query))).await;
     stored
 }
 

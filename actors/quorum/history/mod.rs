@@ -22,26 +22,7 @@ use troupe_control::layout::ShardSet;
 use troupe_shard::Shards;
 use troupe_store::Write;
 use troupe_store::lane::{Owner, PersistError};
-use troupe_store::timelines::Timelines;
-
-/// How far a store had come after it read the rest of an answer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct StoreProgress {
-    /// Tells an answer that was overtaken from one after a rollback.
-    pub running: Timeline,
-    pub last: StoreChange,
-}
-
-impl StoreProgress {
-    /// Covers all that was read from this node's store before the call.
-    pub fn of(shards: &Shards) -> StoreProgress {
-        let timelines = shards.store().timelines();
-        StoreProgress {
-            running: timelines.running(),
-            last: timelines.last_change(),
-        }
-    }
-}
+use troupe_store::timelines::{StoreProgress, Timelines};
 
 /// The content of [`Message::History`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -161,7 +142,7 @@ impl History {
     pub async fn forget(&self, shards: &ShardSet) -> Result<(), PersistError> {
         // A stamp of the running timeline is not checked, so that one must end.
         let timelines = self.timelines();
-        timelines.begin(Timeline::new(timelines.running().number() + 1));
+        timelines.begin(Timeline::new(timelines.progress().running.number() + 1));
 
         let upto = timelines.last_change().position;
         self.update(|adopted| {
@@ -247,7 +228,7 @@ pub fn answer(router: &Router, query: &HistoryQuery) -> HistoryAnswer {
     };
     let vouched = query.changes.iter().map(|it| history.shards_with(*it));
     HistoryAnswer {
-        progress: StoreProgress::of(router.shards()),
+        progress: history.timelines().progress(),
         complete,
         vouched: vouched.collect(),
         entries,

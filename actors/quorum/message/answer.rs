@@ -14,12 +14,12 @@
 //! ```
 
 use super::{MessageError, RegisterAnswer, WireHash, WriteAnswer, decode, encode};
-use crate::history::StoreProgress;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::WriterId;
 use troupe_causality::{Context, Item};
 use troupe_store::partition::PartitionCounters;
+use troupe_store::timelines::StoreProgress;
 
 /// The answer to [`super::Message::ItemDigest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -2,7 +2,6 @@ use super::transaction::{
     Idempotency, ItemAction, ItemOperation, TakeKind, TakeQuery, Transaction, TransactionBody,
 };
 use super::{decode, encode, *};
-use crate::history::StoreProgress;
 use crate::page::Selection;
 use proptest::prelude::*;
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
@@ -12,6 +11,7 @@ use troupe_shard::{Condition, ItemWrite, Receipt};
 use troupe_store::outcomes::TransactionId;
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
+use troupe_store::timelines::StoreProgress;
 
 fn write(context: Vec<(WriterId, u64)>, value: Value<'static>) -> ItemWrite {
     ItemWrite {

@@ -37,7 +37,7 @@ pub struct Router {
     runtime: Handle,
     counts: Mutex<ReplicaCounts>,
     calls: Calls,
-    history: History,
+    history: Arc<History>,
 }
 
 impl Router {
@@ -47,7 +47,7 @@ impl Router {
         let subscriptions = RemoteSubscriptions::new(Arc::clone(&peers), runtime.clone());
         let calls = Calls::new(shards.random());
         Router {
-            history: History::open(node, shards.clone()),
+            history: Arc::new(History::open(node, shards.clone())),
             node,
             shards,
             peers,
@@ -83,7 +83,7 @@ impl Router {
         lock(&self.counts)
     }
 
-    pub fn history(&self) -> &History {
+    pub fn history(&self) -> &Arc<History> {
         &self.history
     }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use troupe_base::ids::WriterId;
 use troupe_base::limits::MERGES_PER_MESSAGE_MAX;
+use troupe_store::timelines::StoreProgress;
 
 fn state(key: &str, encoded: &[u8]) -> ItemState {
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
@@ -105,11 +106,11 @@ fn a_merge_is_as_long_after_many_crashes_as_after_one() {
 #[test]
 fn the_bytes_of_an_answer_never_change() {
     let check = |answer: MergeAnswer, expected: &str| {
-        assert_eq!(hex::encode(answer.encode()), expected);
-        assert_eq!(
-            MergeAnswer::decode(&hex::decode(expected).unwrap()),
-            Ok(answer)
-        );
+        let progress = StoreProgress::default();
+        let answers = vec![answer];
+        let body = MergeAnswer::encode_all(progress, &answers);
+        assert_eq!(hex::encode(&body), format!("000000{expected}"));
+        assert_eq!(MergeAnswer::decode_all(&body, 1), Ok((progress, answers)));
     };
     check(MergeAnswer::Stored, "00");
     check(MergeAnswer::Refused(WriteError::Overloaded), "0105");
@@ -180,8 +181,12 @@ fn each_merge_of_a_message_has_its_answer() {
         MergeAnswer::Refused(WriteError::NotHere),
         MergeAnswer::Stored,
     ];
-    let body = MergeAnswer::encode_all(answers.clone());
-    assert_eq!(MergeAnswer::decode_all(&body, 3), Ok(answers.to_vec()));
+    let progress = StoreProgress::default();
+    let body = MergeAnswer::encode_all(progress, &answers);
+    assert_eq!(
+        MergeAnswer::decode_all(&body, 3),
+        Ok((progress, answers.to_vec()))
+    );
     assert_eq!(
         MergeAnswer::decode_all(&body, 2),
         Err(MalformedMerge),
@@ -205,6 +210,6 @@ proptest! {
     #[test]
     fn arbitrary_bytes_are_decoded_without_a_panic(body in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = MergeRequest::decode(&Bytes::from(body.clone()));
-        let _ = MergeAnswer::decode(&body);
+        let _ = MergeAnswer::decode_all(&body, 1);
     }
 }

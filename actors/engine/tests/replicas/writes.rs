@@ -190,7 +190,8 @@ fn of_merges_that_share_a_message_those_of_shards_that_are_elsewhere_are_refused
             .expect("it is well-formed");
         let refused = MergeAnswer::Refused(WriteError::NotHere);
         let expected = vec![MergeAnswer::Stored, refused, MergeAnswer::Stored];
-        assert_eq!(MergeAnswer::decode_all(&answer, names.len()), Ok(expected));
+        let decoded = MergeAnswer::decode_all(&answer, names.len());
+        assert_eq!(decoded.map(|(_, answers)| answers), Ok(expected));
     });
 }
 
