@@ -15,6 +15,7 @@ use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, Sor
 use troupe_base::limits::SIGNAL_RETRY_MS;
 use troupe_causality::SeenMarker;
 use troupe_polls::bucket_watch::subscribe_to_log;
+use troupe_quorum::history;
 use troupe_quorum::local_replica;
 use troupe_quorum::message::{
     AwaitedState, ChangesAnswer, Message, MessageError, RegisterAnswer, SubscribeAnswer, WireHash,
@@ -162,6 +163,7 @@ impl Inner {
                 let has_succeeded = self.transactions.set_hold(&nodes, bucket, hold, is_held);
                 Ok(encode(&has_succeeded.await))
             }
+            Message::History(query) => Ok(encode(&history::answer(&self.router, &query))),
             Message::OutcomeBytes { pool } => {
                 Ok(encode(&self.transactions.leaders.outcomes().bytes(pool)))
             }
@@ -364,14 +366,16 @@ impl Inner {
             }
             Ok(Since::Unseen) => WireSince::Unseen,
             Err(PollError::MarkerExpired) => WireSince::Expired,
-            Err(PollError::MarkerLost) => WireSince::Lost,
-            Err(PollError::TooMany | PollError::Stopping) => return Err(Refusal::Stopping),
+            Err(PollError::TooMany | PollError::Stopping | PollError::MarkerLost) => {
+                return Err(Refusal::Stopping);
+            }
         };
         Ok(ChangesAnswer {
             may_vote,
             reach,
             since,
             hashes,
+            progress: shards.store().timelines().progress(),
         }
         .encode())
     }

@@ -22,7 +22,7 @@ use troupe_shard::{ItemWrite, Watched};
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{BUCKET, partition};
 
-pub(super) const NOTES: &str = "app/notes";
+pub(crate) const NOTES: &str = "app/notes";
 
 /// Its values expire.
 pub(crate) const SESSIONS: &str = "app/sessions";
