@@ -59,7 +59,7 @@ pub async fn after_sync(router: &Router, version: u64, synced: &ShardSet) -> boo
 
     // In this order, each stamp has either changes of the sources that are adopted, or a change of
     // this node that counts for the shards.
-    router.history().received(&gained).await.is_ok() && adopt(router, sources).await
+    router.history().received(version, &gained).await.is_ok() && adopt(router, sources).await
 }
 
 /// Returns whether all sources have answered, except those that an operator has declared dead, and

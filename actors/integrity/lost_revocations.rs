@@ -37,13 +37,13 @@ pub(crate) async fn revoke_unless_confirmed(router: &Router, control: &Control, 
 /// since its stamp was issued. Never returns.
 pub async fn revoke_after_rollbacks(router: Arc<Router>, control: Control) {
     loop {
-        let issued = router.history().next_rollback().await;
+        let stamp = router.history().next_rollback().await;
         let now = router.shards().time().now().estimate;
         let snapshot = control.snapshot();
         let is_news = snapshot
             .keys()
             .into_iter()
-            .any(|key| snapshot.all_revoked_up_to_ms(key, now) < Some(issued.0));
+            .any(|key| snapshot.all_revoked_up_to_ms(key, now) < Some(stamp.issued.0));
         drop(snapshot);
 
         if is_news {
@@ -53,6 +53,11 @@ pub async fn revoke_after_rollbacks(router: Arc<Router>, control: Control) {
                  permissions that were removed since the snapshot may be back: check them"
             );
             revoke_all(&router, &control, monotonic_now()).await;
+
+            // If a clock was ahead, the stamp's date alone would make it news again.
+            if let Err(error) = router.history().rollback_handled(&stamp).await {
+                log::warn!("the rollback is not recorded, and may sign users out again: {error}");
+            }
         }
     }
 }

@@ -205,7 +205,7 @@ impl StampKeeper {
         for (shard, stamp, verdict) in self.losses(layout, &witnesses) {
             lost.insert(shard);
             if verdict == Verdict::RolledBack {
-                self.router.history().report_rollback(stamp.issued);
+                self.router.history().report_rollback(stamp);
             }
         }
         self.lost = lost;

@@ -13,11 +13,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
-use troupe_base::clock::WallMs;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::HISTORY_ENTRIES_MAX;
 use troupe_base::lock;
-use troupe_causality::{StoreChange, Timeline};
+use troupe_causality::{Stamp, StoreChange, Timeline};
 use troupe_control::layout::ShardSet;
 use troupe_shard::Shards;
 use troupe_store::Write;
@@ -64,8 +63,10 @@ pub struct History {
     heard: Mutex<BTreeMap<NodeId, (HeardMark, StoreProgress)>>,
     next_mark: AtomicU64,
     is_unconfirmed_copy: AtomicBool,
-    /// The latest time of issue of a stamp that has proved a rollback.
-    rollback_after_ms: AtomicU64,
+    /// The newest layout version for which this process has received shards.
+    received_for: AtomicU64,
+    /// The newest stamp that proves a rollback, until it is handled.
+    rollback_proof: Mutex<Option<Stamp>>,
     rollback_proved: Notify,
 }
 
@@ -80,7 +81,8 @@ impl History {
             heard: Mutex::default(),
             next_mark: AtomicU64::default(),
             is_unconfirmed_copy: AtomicBool::default(),
-            rollback_after_ms: AtomicU64::default(),
+            received_for: AtomicU64::default(),
+            rollback_proof: Mutex::default(),
             rollback_proved: Notify::new(),
         }
     }
@@ -124,14 +126,17 @@ impl History {
         self.update(|adopted| adopted.adopt(histories)).await
     }
 
-    /// Records that this node has only now received `shards`. A stamp may name its earlier changes
-    /// because of other shards.
+    /// Records that this node has only now received `shards`, for a layout version. What it knew of
+    /// them in an earlier one went with their rows, and may have been lost since.
     ///
     /// # Errors
     /// [`PersistError`].
-    pub async fn received(&self, shards: &ShardSet) -> Result<(), PersistError> {
+    pub async fn received(&self, version: u64, shards: &ShardSet) -> Result<(), PersistError> {
+        if self.received_for.fetch_max(version, Ordering::Relaxed) < version {
+            self.end_timeline();
+        }
         let upto = self.timelines().last_change().position;
-        self.update(|adopted| adopted.disown(shards, upto)).await
+        self.update(|adopted| adopted.forget(shards, upto)).await
     }
 
     /// Vouches for nothing that has happened to `shards` so far, because rows are gone while the
@@ -140,16 +145,9 @@ impl History {
     /// # Errors
     /// [`PersistError`].
     pub async fn forget(&self, shards: &ShardSet) -> Result<(), PersistError> {
-        // A stamp of the running timeline is not checked, so that one must end.
-        let timelines = self.timelines();
-        timelines.begin(Timeline::new(timelines.progress().running.number() + 1));
-
-        let upto = timelines.last_change().position;
-        self.update(|adopted| {
-            adopted.disown(shards, upto);
-            adopted.forget(shards);
-        })
-        .await
+        self.end_timeline();
+        let upto = self.timelines().last_change().position;
+        self.update(|adopted| adopted.forget(shards, upto)).await
     }
 
     /// Sets whether this node runs on a copy of its store that may be a restore. Such a node cannot
@@ -159,20 +157,39 @@ impl History {
             .store(is_unconfirmed, Ordering::Relaxed);
     }
 
-    /// Reports that a stamp which was issued at `issued` proves a rollback.
-    pub fn report_rollback(&self, issued: WallMs) {
-        // No revocation would be later than a date in the future, so it would be news each time.
-        if issued <= self.shards.time().now().estimate {
-            self.rollback_after_ms
-                .fetch_max(issued.0, Ordering::Relaxed);
+    /// Reports a stamp that proves a rollback.
+    pub fn report_rollback(&self, stamp: &Stamp) {
+        let is_handled = lock(&self.adopted).knows_rollback(stamp);
+        let mut proof = lock(&self.rollback_proof);
+        if !is_handled && proof.as_ref().is_none_or(|it| it.issued < stamp.issued) {
+            *proof = Some(stamp.clone());
             self.rollback_proved.notify_one();
         }
     }
 
-    /// Waits for such a report, and returns a time that lies before the rollback.
-    pub async fn next_rollback(&self) -> WallMs {
-        self.rollback_proved.notified().await;
-        WallMs(self.rollback_after_ms.swap(0, Ordering::Relaxed))
+    /// Waits for such a stamp, of other timelines than those that are handled.
+    pub async fn next_rollback(&self) -> Stamp {
+        loop {
+            self.rollback_proved.notified().await;
+            let proof = lock(&self.rollback_proof).take();
+            if let Some(stamp) = proof.filter(|it| !lock(&self.adopted).knows_rollback(it)) {
+                return stamp;
+            }
+        }
+    }
+
+    /// Records that users were signed out because of `stamp`.
+    ///
+    /// # Errors
+    /// [`PersistError`].
+    pub async fn rollback_handled(&self, stamp: &Stamp) -> Result<(), PersistError> {
+        self.update(|adopted| adopted.note_rollback(stamp)).await
+    }
+
+    /// A stamp of the running timeline is not checked. So it must end before anything is forgotten.
+    fn end_timeline(&self) {
+        let running = self.timelines().progress().running;
+        self.timelines().begin(Timeline::new(running.number() + 1));
     }
 
     fn timelines(&self) -> &Timelines {

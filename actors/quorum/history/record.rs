@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use troupe_base::ids::ShardIndex;
 use troupe_base::limits::HISTORY_ENTRIES_MAX;
-use troupe_causality::StoreChange;
+use troupe_causality::{Stamp, StoreChange, Timeline};
 use troupe_control::layout::ShardSet;
 
 /// "Of these shards I have what that store had, up to this change of that timeline."
@@ -18,6 +18,8 @@ pub(super) struct AdoptedHistory {
     /// Up to these positions, the store's own changes say nothing about these shards: it did not
     /// hold them yet, or has lost rows of them since.
     disowned_upto: BTreeMap<ShardIndex, u64>,
+    /// The timelines of the stamps for which this node has signed users out, the newest first.
+    rolled_back: Vec<Timeline>,
 }
 
 impl AdoptedHistory {
@@ -43,12 +45,22 @@ impl AdoptedHistory {
         ShardSet::ALL.without(&disowned.collect())
     }
 
-    pub(super) fn disown(&mut self, shards: &ShardSet, upto: u64) {
-        self.disowned_upto
-            .extend(shards.indexes().map(|shard| (shard, upto)));
+    /// Whether users were signed out for a stamp of the same timelines.
+    pub(super) fn knows_rollback(&self, stamp: &Stamp) -> bool {
+        let mut changes = stamp.changes.iter();
+        changes.all(|(_, change)| self.rolled_back.contains(&change.timeline))
     }
 
-    pub(super) fn forget(&mut self, shards: &ShardSet) {
+    pub(super) fn note_rollback(&mut self, stamp: &Stamp) {
+        let timelines = stamp.changes.iter().map(|(_, change)| change.timeline);
+        self.rolled_back.splice(..0, timelines);
+        self.rolled_back.truncate(HISTORY_ENTRIES_MAX);
+    }
+
+    /// Drops all that it says of `shards`, and the store's own changes up to the position `upto`.
+    pub(super) fn forget(&mut self, shards: &ShardSet, upto: u64) {
+        self.disowned_upto
+            .extend(shards.indexes().map(|shard| (shard, upto)));
         for (_, vouched) in &mut self.entries {
             *vouched = vouched.without(shards);
         }
@@ -89,7 +101,6 @@ impl AdoptedHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_causality::Timeline;
 
     fn change(timeline: u64, position: u64) -> StoreChange {
         let timeline = Timeline::new(timeline);
@@ -114,7 +125,7 @@ mod tests {
         assert_eq!(history.shards_with(change(7, 21)), shards(&[]));
         assert_eq!(history.shards_with(change(8, 1)), shards(&[]));
 
-        history.forget(&shards(&[2]));
+        history.forget(&shards(&[2]), 0);
         assert_eq!(history.entries(), [(change(7, 10), shards(&[1]))]);
     }
 
@@ -136,7 +147,7 @@ mod tests {
     #[test]
     fn a_change_from_before_a_shard_came_says_nothing_about_it() {
         let mut history = AdoptedHistory::default();
-        history.disown(&shards(&[3]), 10);
+        history.forget(&shards(&[3]), 10);
         let others = ShardSet::ALL.without(&shards(&[3]));
         assert_eq!(history.shards_owned_at(10), others);
         assert_eq!(history.shards_owned_at(11), ShardSet::ALL);

@@ -362,6 +362,23 @@ fn lost_outranks_expired_at_every_point_of_a_listing_unless_one_replica_of_three
     }
 }
 
+/// Regression: a node that got a shard back, without a restart in between, hid that it was lost.
+#[test]
+fn a_node_that_receives_a_shard_again_vouches_only_for_what_its_sources_had() {
+    simulate(1, None, async |store| {
+        let mut device = Device::<PartitionPositions>::default();
+        device.connect(&store, 0, true, usize::MAX).await;
+
+        let history = store.cluster.nodes[0].replicas.router().history();
+        history
+            .received(3, &ShardSet::ALL)
+            .await
+            .expect("the disk works");
+        device.connect(&store, 0, true, usize::MAX).await;
+        assert_eq!(device.resets, [ResetReason::New, ResetReason::Lost]);
+    });
+}
+
 /// Whether a device that is cut off at random has what the store holds at every `Ready`.
 fn is_whole_at_every_ready(seed: u64, mutation: Option<Mutation>) -> bool {
     simulate(
