@@ -75,7 +75,7 @@ javascript_client() {
     fi
     if provide chromium && provide_python console; then
         notes_in_processes
-        try_local_copies node_modules/troupe-k2v 1 sample 1:30 6:30
+        try_local_copies node_modules/troupe-k2v 1 sample 3:30 6:30
         try_local_copies node_modules/troupe-k2v 3 2:30
         blocks docs/reference/k2v-api.md js >event_source.js
         suites+=("$python $tests/in_browser.py" "$python tests/clients/python_js/event_source.py event_source.js")
