@@ -121,6 +121,8 @@ pub struct Staged {
     collected_upto: Position,
     /// The register to store, and whether it grows the store.
     register: Option<Box<(Register, bool)>>,
+    /// Whether a sole replica accepts and stores a proposal in it.
+    chooses_proposal: bool,
     batch: InFlightBatch,
 }
 
@@ -679,9 +681,7 @@ impl ShardCore {
             self.admit_bytes(staged.batch.bytes)?;
             let grows = register.open.is_some() && request.grows();
             staged.register = Some(Box::new((register, grows)));
-            if reply == RegisterReply::Finished {
-                self.unchosen = Some(staged.id);
-            }
+            staged.chooses_proposal = reply == RegisterReply::Finished;
         }
         Ok((staged, reply))
     }
@@ -1179,6 +1179,7 @@ impl ShardCore {
             receipts: Box::default(),
             collected_upto: Position(0),
             register: None,
+            chooses_proposal: false,
             batch: InFlightBatch::new(None, self.fence, Quorum::new(self.node, self.shard, layout)),
         }
     }
@@ -1234,6 +1235,9 @@ impl ShardCore {
         if let Some(register) = staged.register {
             let (register, grows) = *register;
             writes.push(self.put_register(id, register, grows));
+        }
+        if staged.chooses_proposal {
+            self.unchosen = Some(id);
         }
 
         batch.request = Some(request);

@@ -478,6 +478,19 @@ fn no_write_takes_a_proposal_to_other_replicas_before_its_commit_has_chosen_it()
 }
 
 #[test]
+fn a_proposal_for_which_the_lane_had_no_room_holds_back_no_write() {
+    let mut replica = Replica::new();
+    drop(replica.stage(&accept(5, 7), true).unwrap());
+
+    replica.write("k", &Context::empty(), b"in flight");
+    let writes = [item_write("k")];
+    let staged = replica
+        .core
+        .stage(NOW, &writes, replicated_plan(), &mut |_| Ok(None));
+    assert_eq!(staged.err(), None);
+}
+
+#[test]
 fn a_copied_promise_binds_at_once_and_is_stored_before_it_is_repeated() {
     let mut replica = Replica::new();
     let theirs = Register {
