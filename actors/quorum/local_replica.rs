@@ -26,17 +26,19 @@ use troupe_store::{FailureCause, ScannedItem, Snapshot, StoreError, StoreSnapsho
 
 /// One replica's reply to a read.
 pub struct Vote<T> {
-    /// Whether the reply counts towards a quorum. It is read after the snapshot was taken: a
-    /// replica that loses rows gives up its vote first.
+    /// Whether the reply counts towards a quorum. The replica must have its vote both before and
+    /// after the snapshot: it gains the vote after its last rows, and gives it up before it loses
+    /// any.
     pub counts: bool,
     pub reply: T,
 }
 
 impl<T> Vote<T> {
-    fn of(shards: &Shards, shard: ShardIndex, reply: T) -> Vote<T> {
+    /// `had_vote` is [`Shards::may_read`] from before the snapshot.
+    fn of(shards: &Shards, shard: ShardIndex, had_vote: bool, reply: T) -> Vote<T> {
         shards.count_client_request();
         Vote {
-            counts: shards.may_read(shard),
+            counts: had_vote && shards.may_read(shard),
             reply,
         }
     }
@@ -199,11 +201,12 @@ fn fetch_pages(
 pub async fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64>>, StoreError> {
     fetch_item(shards, key).done().await?;
     let shard = key.partition.shard();
+    let had_vote = shards.may_read(shard);
     let hash = shards
         .rows(key.partition)?
         .item(key)?
         .map(|item| item.state_hash());
-    Ok(Vote::of(shards, shard, hash))
+    Ok(Vote::of(shards, shard, had_vote, hash))
 }
 
 /// Passes an item's stripped state and the shard clock to `take`, as `item_within` returns the
@@ -216,11 +219,12 @@ pub async fn item_state<T>(
 ) -> Result<T, StoreError> {
     fetch_item(shards, key).done().await?;
     let shard = key.partition.shard();
+    let had_vote = shards.may_read(shard);
     let View {
         snapshot, clock, ..
     } = shards.view(shard, SegmentSet::of([key.partition]))?;
     let item = item_within(&snapshot, key, bytes_max)?;
-    Ok(take(Vote::of(shards, shard, (item, clock))))
+    Ok(take(Vote::of(shards, shard, had_vote, (item, clock))))
 }
 
 /// The item, which is empty if it has no row; or its size, if its values have more than `bytes_max`
@@ -259,6 +263,7 @@ pub async fn pages<T>(
     fetch_pages(shards, partition, queries, &budget)
         .done()
         .await?;
+    let had_vote = shards.may_read(partition.shard());
     let View {
         snapshot, clock, ..
     } = shards.view(partition.shard(), SegmentSet::of([partition]))?;
@@ -301,7 +306,7 @@ pub async fn pages<T>(
     };
 
     let reply = PageReply { pages, omitted };
-    Ok(take(Vote::of(shards, partition.shard(), reply)))
+    Ok(take(Vote::of(shards, partition.shard(), had_vote, reply)))
 }
 
 /// The state hashes of the first of `keys`, as far as one page goes. An item without a row has the
@@ -380,11 +385,10 @@ pub async fn partitions(
     range: &KeyRange,
     rows_max: usize,
 ) -> Result<PartitionsPage, StoreError> {
-    let voteless = ShardIndex::all()
-        .filter(|shard| !shards.may_read(*shard))
-        .collect();
+    // Read before and after the snapshots, as for a `Vote`.
+    let voteless = || ShardIndex::all().filter(|shard| !shards.may_read(*shard));
     let mut page = PartitionsPage {
-        voteless,
+        voteless: voteless().collect(),
         upto: None,
         rows: Vec::new(),
     };
@@ -404,6 +408,7 @@ pub async fn partitions(
             }
             LocalIndexStep::End(next) => {
                 page.upto = next.and_then(|_| page.rows.last().map(|row| row.key.clone()));
+                page.voteless.extend(voteless());
                 return Ok(page);
             }
         }

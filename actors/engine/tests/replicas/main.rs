@@ -21,5 +21,6 @@ mod quotas;
 mod ranges;
 mod revocations;
 mod transactions;
+mod votes;
 mod watches;
 mod writes;
