@@ -142,13 +142,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
                     return ControlFlow::Break(());
                 }
 
-                // A damaged key moves a row into a partition that never existed. No other replica
-                // will ever hold it.
-                let is_stray = scanned.is_err()
-                    && snapshot
-                        .partition(partition)
-                        .is_ok_and(|found| found.is_none());
-                if is_stray {
+                if is_stray(&snapshot, partition, &scanned) {
                     return ControlFlow::Continue(());
                 }
 
@@ -189,20 +183,13 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
                 continue;
             };
             let partition = partition_of(&view.snapshot, &mut named, key.partition)?;
-            let of = |partition: &Partition| {
-                ItemState::own(
-                    partition.clone(),
-                    key.sort_key.clone(),
-                    item.encode().into(),
-                )
-            };
-            let state = partition.map(of);
+            let state = ItemState::own(partition, key.sort_key.clone(), item.encode().into());
 
-            bytes += state.as_ref().map_or(0, ItemState::bytes);
+            bytes += state.bytes();
             if bytes > bytes_max && !states.is_empty() {
                 break;
             }
-            states.push(state);
+            states.push(Some(state));
         }
 
         Ok(FetchedStates {
@@ -263,33 +250,43 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
     }
 }
 
-/// The state of a scanned row; `None` if it holds neither a value nor a tombstone, or its partition
-/// does not exist. `named` keeps the partition from one row to the next.
+/// Whether a damaged key has moved this row into a partition that never existed. No other replica
+/// will ever hold it.
+fn is_stray(snapshot: &impl Snapshot, hash: PartitionHash, scanned: &ScannedItem<'_>) -> bool {
+    scanned.is_err() && snapshot.partition(hash).is_ok_and(|found| found.is_none())
+}
+
+/// The state of a scanned row; `None` if it holds neither a value nor a tombstone, or is stray.
+/// `named` keeps the partition from one row to the next.
 fn state_of(
     snapshot: &impl Snapshot,
     named: &mut Option<Partition>,
     key: ItemKey,
     scanned: ScannedItem<'_>,
 ) -> Result<Option<ItemState>, StoreError> {
-    let Some(partition) = partition_of(snapshot, named, key.partition)? else {
+    if is_stray(snapshot, key.partition, &scanned) {
         return Ok(None);
-    };
+    }
+
     let item = scanned?.item;
+    let partition = partition_of(snapshot, named, key.partition)?;
     Ok((item.sibling_count() > 0)
-        .then(|| ItemState::own(partition.clone(), key.sort_key, item.encode().into())))
+        .then(|| ItemState::own(partition, key.sort_key, item.encode().into())))
 }
 
-/// The partition with this hash. It is looked up unless it is `named`, that of the previous row.
-fn partition_of<'n>(
+/// The partition of an intact item. It is looked up unless it is `named`, that of the previous row.
+fn partition_of(
     snapshot: &impl Snapshot,
-    named: &'n mut Option<Partition>,
+    named: &mut Option<Partition>,
     hash: PartitionHash,
-) -> Result<Option<&'n Partition>, StoreError> {
+) -> Result<Partition, StoreError> {
     if named
         .as_ref()
         .is_none_or(|partition| partition.hash != hash)
     {
         *named = snapshot.partition(hash)?.map(|stored| stored.partition);
     }
-    Ok(named.as_ref())
+
+    // The item must not be left out: the clock covers it, so a peer would delete its own copy.
+    named.clone().ok_or_else(|| StoreError::lost_name(hash))
 }

@@ -1,9 +1,11 @@
 //! Errors of reads and commits.
 
 use super::group::DeltaOverflow;
+use crate::keys::names;
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
+use troupe_base::ids::PartitionHash;
 use troupe_base::limits::DISK_READ_TIMEOUT_S;
 
 /// What an operator does about a store that is too damaged to open.
@@ -26,6 +28,11 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// A partition has items, but the row with its bucket and key is missing.
+    pub fn lost_name(hash: PartitionHash) -> StoreError {
+        StoreError::corrupt(names::NAME, &hash.0)
+    }
+
     pub(super) fn corrupt(keyspace: &'static str, key: &[u8]) -> StoreError {
         StoreError::Corrupt {
             keyspace,

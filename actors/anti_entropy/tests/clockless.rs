@@ -1,4 +1,4 @@
-//! A replica that lost its clock with some of its rows.
+//! A replica that lost some of its rows, and perhaps its clock with them.
 
 use crate::{LocalReplica, Span, StoredReplica};
 use std::collections::BTreeSet;
@@ -7,8 +7,11 @@ use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, S
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_shard::StoredShards;
 use troupe_shard::{LossCount, Moment, ReplicaStatus, View};
+use troupe_store::rows::{Keyspace, RowChange};
 use troupe_store::segments::Segment;
+use troupe_store::tree::Tree;
 use troupe_store::{Epoch, Position, ShardState, Store, StoreError, StoreSnapshot, Write};
+use troupe_test_kit::model::{Model, commit, key};
 use troupe_test_kit::store::{MemoryStore, memory_store};
 
 /// The same rows with and without a clock.
@@ -142,4 +145,33 @@ fn a_clockless_replica_reports_other_digests_that_still_add_up() {
         let sum_of = |digests: &[u64]| digests.iter().fold(0, |sum, digest| sum ^ digest);
         assert_eq!((sum_of(segments), sum_of(items)), (*sum, *sum));
     }
+}
+
+/// The row check finds such a loss only if it happened before the segment's first use.
+#[test]
+fn an_item_whose_partition_has_lost_its_name_is_not_reported_as_absent() {
+    let store = memory_store(Epoch(1));
+    commit(&store, &[Model::default().put("p", "a", Some(b"value"))]);
+    store.checkpoint().unwrap();
+
+    let key = key("p", "a");
+    let hash = key.partition;
+    let loss = RowChange {
+        keyspace: Keyspace::Names,
+        key: &hash.0,
+        value: None,
+    };
+    store.tree().apply(&mut std::iter::once(loss)).unwrap();
+
+    let shards = TestShards {
+        store: &store,
+        is_clockless: false,
+    };
+    let replica = StoredReplica { shards };
+    let fetched = replica.states(hash.shard(), &[key], usize::MAX);
+    assert_eq!(fetched.err(), Some(StoreError::lost_name(hash)));
+
+    let spans = [Span::segment(Segment::of(hash).index)];
+    let copied = replica.scan_states(hash.shard(), &spans, &mut |_| ControlFlow::Continue(()));
+    assert_eq!(copied.err(), Some(StoreError::lost_name(hash)));
 }
