@@ -136,10 +136,8 @@ impl Transactions {
             .await
         {
             Ok(outcome) => outcome,
-            Err(RequestError::NotSent(_) | RequestError::Refused(_)) => {
-                Err(WriteError::NoCoordinator)
-            }
-            Err(RequestError::Unknown(_)) => Err(WriteError::Unknown(UnknownCause::Remote)),
+            Err(error) if error.may_be_executed() => Err(WriteError::Unknown(UnknownCause::Remote)),
+            Err(_) => Err(WriteError::NoCoordinator),
         }
     }
 
@@ -314,11 +312,10 @@ impl Transactions {
             let answer = send(way.relay).await;
 
             // A relay that only avoids a healed link must not cost the leader its turn.
-            let has_failed = matches!(
-                answer,
-                Ok(Err(WriteError::NoCoordinator))
-                    | Err(RequestError::NotSent(_) | RequestError::Refused(_))
-            );
+            let has_failed = match &answer {
+                Ok(outcome) => matches!(outcome, Err(WriteError::NoCoordinator)),
+                Err(error) => !error.may_be_executed(),
+            };
             if !has_failed || way.is_behind_relay() {
                 return answer;
             }

@@ -23,6 +23,16 @@ pub enum RequestError {
     Refused(#[from] Refusal),
 }
 
+impl RequestError {
+    /// Whether the peer may have executed some of the request, or may still do so.
+    pub fn may_be_executed(self) -> bool {
+        matches!(
+            self,
+            RequestError::Unknown(_) | RequestError::Refused(Refusal::Failed)
+        )
+    }
+}
+
 /// Why a message was not sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotSent {

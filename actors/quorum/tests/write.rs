@@ -68,6 +68,10 @@ fn an_unknown_outcome_is_not_retried_at_another_replica() {
     ];
     assert_eq!(effects([SILENT]), unknown);
     assert_eq!(
+        effects([WriteAttempt::NoAnswer(Refusal::Failed.into())]),
+        unknown
+    );
+    assert_eq!(
         effects([WriteAttempt::Remote(Err(WriteError::Unknown(
             UnknownCause::Remote
         )))]),

@@ -62,8 +62,7 @@ impl Coordination {
             }
             // For the client, a node that is stopping or has lost the shard is one more replica
             // that cannot be reached.
-            WriteAttempt::Remote(Err(WriteError::Stopping | WriteError::NotHere))
-            | WriteAttempt::NoAnswer(RequestError::NotSent(_) | RequestError::Refused(_)) => {
+            WriteAttempt::Remote(Err(WriteError::Stopping | WriteError::NotHere)) => {
                 WriteError::NoCoordinator
             }
             WriteAttempt::Local(Err(error)) | WriteAttempt::Remote(Err(error)) => error,
@@ -72,9 +71,10 @@ impl Coordination {
             {
                 WriteError::NoCoordinator
             }
-            WriteAttempt::NoAnswer(RequestError::Unknown(_)) => {
+            WriteAttempt::NoAnswer(error) if error.may_be_executed() => {
                 WriteError::Unknown(UnknownCause::Remote)
             }
+            WriteAttempt::NoAnswer(_) => WriteError::NoCoordinator,
         };
 
         match error.class() {
