@@ -28,7 +28,7 @@ use troupe_control::layout::ReplicaSet;
 use troupe_quorum::message::Message;
 use troupe_quorum::message::transaction::RequestOutcome;
 use troupe_quorum::router::Router;
-use troupe_shard::{ProposalId, Shards};
+use troupe_shard::{LossCount, ProposalId, Shards};
 use troupe_transport::Subsystem;
 
 /// Whether a round trip to `peer` is long enough to be worth one more message.
@@ -98,6 +98,8 @@ pub(crate) struct ForwardedCall<'c> {
     shard: ShardIndex,
     /// The data losses of other replicas before the call was sent.
     peer_losses: u64,
+    /// Those of this node's replica.
+    own_losses: LossCount,
 }
 
 impl ForwardedCalls {
@@ -132,6 +134,7 @@ impl ForwardedCalls {
             shards,
             shard,
             peer_losses: shards.peer_losses(shard),
+            own_losses: shards.status(shard).losses,
         }
     }
 }
@@ -144,8 +147,9 @@ impl ForwardedCall<'_> {
         mutation!(EarlyOutcomeUsedBeforeTheCommit => return Some(outcome));
         self.shards.proposal_stored(self.shard, proposal).await;
 
-        // A leader that has lost its disk may have been refilled from here before that commit.
-        let has_lost_data = self.shards.peer_losses(self.shard) != self.peer_losses;
+        // If one of the two has lost its copy, it may have been refilled before the other's commit.
+        let has_lost_data = self.shards.peer_losses(self.shard) != self.peer_losses
+            || self.shards.status(self.shard).losses != self.own_losses;
         mutation!(EarlyOutcomeOfALostDiskUsed => let has_lost_data = false);
         (!has_lost_data).then_some(outcome)
     }

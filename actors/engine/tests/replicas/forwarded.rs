@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_quorum::message::Message;
 use troupe_quorum::message::transaction::RequestOutcome;
-use troupe_shard::{Condition, WriteError};
+use troupe_shard::{Condition, Transition, WriteError};
 use troupe_store::CommitError;
 use troupe_test_engines::{Cluster, partition};
 use troupe_transport::{Subsystem, Transport};
@@ -160,6 +160,30 @@ fn an_early_outcome_is_discarded_if_the_leader_has_lost_data_meanwhile() {
             assert_eq!(trips, expected);
         }
     });
+}
+
+#[test]
+fn an_early_outcome_is_discarded_if_the_forwarder_has_lost_data_since_its_commit() {
+    let trips = |mutation| {
+        simulate(3, mutation, async |cluster| {
+            let [leader, forwarder, _] = distant(&cluster).await;
+
+            // The forwarder stores after 220 ms, and has the early outcome after 240.
+            cluster.nodes[leader]
+                .disk
+                .set_flush(Duration::from_millis(20));
+            let lose = async {
+                sleep(Duration::from_millis(230)).await;
+                assert_eq!(cluster.held(forwarder, "key"), ["new"]);
+                let shards = &cluster.nodes[forwarder].shards;
+                let lost = shards.transition(partition("pk").shard(), Transition::DataLost);
+                lost.await.expect("the shard runs");
+            };
+            join(round_trips(&cluster, forwarder, "key"), lose).await.0
+        })
+    };
+    assert_eq!(trips(None), 3);
+    assert_eq!(trips(Some(Mutation::EarlyOutcomeOfALostDiskUsed)), 2);
 }
 
 #[test]
