@@ -135,9 +135,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends writes in one request. A single value is sent raw: in a batch's JSON it would be a
-    /// third longer, and could exceed the server's request limit although it is within the value
-    /// limit.
+    /// Sends writes in one request. A single value without a condition is sent raw: in a batch's
+    /// JSON it would be a third longer, and could exceed the server's request limit although it is
+    /// within the value limit.
     async fn send(&self, writes: &[BatchInsert]) -> Result<(), Error> {
         let [
             BatchInsert {
@@ -145,7 +145,7 @@ impl Writer {
                 sort_key,
                 token,
                 value: Value::Data(data),
-                condition,
+                condition: None,
                 expiry,
             },
         ] = writes
@@ -154,7 +154,7 @@ impl Writer {
         };
 
         match expiry {
-            None if condition.is_none() => {
+            None => {
                 self.bucket
                     .insert_item(partition_key, sort_key, data, token.as_ref())
                     .await
@@ -226,5 +226,29 @@ impl Writer {
     /// failed.
     pub fn unacknowledged(&self) -> Vec<u64> {
         self.waiting.iter().map(|change| change.number).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k2v_client::{InvalidArgument, K2vClient};
+    use std::time::UNIX_EPOCH;
+
+    #[tokio::test]
+    async fn a_single_write_keeps_its_condition_whatever_its_expiry() {
+        let client = K2vClient::new("garage", "http://127.0.0.1:1", "GK1", "secret").unwrap();
+        let writer = Writer::new(client.bucket("app"), OnRefusal::Stop);
+
+        for expiry in [None, Some(Expiry::At(UNIX_EPOCH)), Some(Expiry::Never)] {
+            // The client refuses an empty ETag before it sends anything.
+            let mut write = BatchInsert::new("pk", "sk", b"value").if_match(&"".into());
+            write.expiry = expiry;
+            let sent = writer.send(&[write]).await;
+            assert!(
+                matches!(sent, Err(Error::InvalidArgument(InvalidArgument::ETag))),
+                "{sent:?}"
+            );
+        }
     }
 }
