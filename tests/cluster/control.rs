@@ -3,8 +3,8 @@
 use serde_json::json;
 use std::time::{Duration, Instant};
 use troupe_harness::{
-    BUCKET, Client, Cluster, Response, promised, wait_for_status, wait_for_text, wait_until,
-    wait_within,
+    BUCKET, Client, Cluster, Connection, Node, Request, Response, promised, wait_for_status,
+    wait_for_text, wait_until, wait_within,
 };
 
 /// How long a change of the control plane may take to reach every connected node.
@@ -144,10 +144,30 @@ fn is_cut_off(answer: &Response) -> bool {
     answer.status == 503 && answer.text().contains("has not heard from a majority")
 }
 
+fn call_console(node: &Node, request: Request) -> Response {
+    let mut connection = Connection::open_at(node.admin_addr()).expect("the port is open");
+    connection
+        .call(&request.with("host", "node"))
+        .expect("the node answers")
+}
+
+/// Signs in to the console with a new admin token, and returns the session's cookie.
+fn sign_in(node: &Node) -> String {
+    let created = node.admin().post("/v2/CreateAdminToken", &[], &json!({}));
+    let created = created.expect(200).json();
+    let token = created["secretToken"].as_str().expect("a secret");
+
+    let login = Request::new("POST", "/console/login", "").with_body(format!("token={token}"));
+    let session = call_console(node, login).expect(303);
+    let cookie = session.header("set-cookie").expect("a session");
+    cookie.split(';').next().unwrap_or_default().to_owned()
+}
+
 #[test]
 #[ignore = "needs a minute"]
 fn a_node_that_is_cut_off_refuses_a_deleted_key_within_a_minute() {
     let mut cluster = Cluster::start(3);
+    let cookie = sign_in(cluster.node(2));
     cluster.signal(2, "STOP");
     let cut_off = Instant::now();
     // Messages sent while the links are up would be queued for the node.
@@ -199,4 +219,10 @@ fn a_node_that_is_cut_off_refuses_a_deleted_key_within_a_minute() {
         "the node cannot know that the key is deleted: {refusal}"
     );
     println!("refused after {:?}", cut_off.elapsed());
+
+    // The console refuses too, but keeps the session. Without one it would redirect.
+    for _ in 0..2 {
+        let page = Request::new("GET", "/console/item", "").with("cookie", &cookie);
+        assert_eq!(call_console(cluster.node(2), page).status, 503);
+    }
 }

@@ -72,12 +72,17 @@ impl<'r> Visit<'r> {
         };
 
         let api = InProcessClient::new(&console.admin, login, request)?;
-        let Ok(token) = api
+        let answer = api
             .get::<GetAdminTokenInfoResponse>("GetCurrentAdminTokenInfo", &[])
-            .await
-        else {
-            console.sessions.tickets.take(secret, lease_now());
-            return Ok(None);
+            .await;
+        let token = match answer {
+            // Only a token that is deleted or expired ends the session. A node that is cut off
+            // cannot tell.
+            Err(refusal) if refusal.status == StatusCode::FORBIDDEN => {
+                console.sessions.tickets.take(secret, lease_now());
+                return Ok(None);
+            }
+            answer => answer?,
         };
 
         let login_name = if login == Login::Operator {
