@@ -17,17 +17,15 @@ use crate::message::{
 use crate::replica::LocalReplica;
 use crate::round::{Round, RoundInput, RoundOutput};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{ANTI_ENTROPY_COPY_PAGES, ANTI_ENTROPY_PUSHES_MAX};
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::Context;
 use troupe_shard::{PeerSide, Register, ReplicaStatus, RoundEnd, States};
 use troupe_store::StoreError;
 
 /// The state machine of anti-entropy on one node.
-pub struct AntiEntropyCore {
+pub(crate) struct AntiEntropyCore {
     me: NodeId,
     boot: u64,
     limits: AntiEntropyLimits,
@@ -81,7 +79,7 @@ impl TrackedShard {
 impl AntiEntropyCore {
     /// The core for node `me`. `boot` distinguishes this run of the process from others. `stored`
     /// are the shards that have a row, with their status.
-    pub fn new(
+    pub(crate) fn new(
         me: NodeId,
         boot: u64,
         limits: AntiEntropyLimits,
@@ -111,7 +109,12 @@ impl AntiEntropyCore {
     }
 
     /// Handles one event. `now_ms` is the caller's monotonic clock.
-    pub fn step(&mut self, now_ms: u64, event: Event, replica: &dyn LocalReplica) -> Vec<Effect> {
+    pub(crate) fn step(
+        &mut self,
+        now_ms: u64,
+        event: Event,
+        replica: &dyn LocalReplica,
+    ) -> Vec<Effect> {
         self.moment += 1;
         let mut effects = Vec::new();
         match event {
@@ -150,7 +153,7 @@ impl AntiEntropyCore {
     }
 
     /// A snapshot of the counters and queues.
-    pub fn progress(&self, now_ms: u64, replica: &dyn LocalReplica) -> AntiEntropyProgress {
+    pub(crate) fn progress(&self, now_ms: u64, replica: &dyn LocalReplica) -> AntiEntropyProgress {
         let count =
             |is: fn(&TrackedShard) -> bool| self.shards.values().filter(|shard| is(shard)).count();
         let (never_compared, oldest) = self.schedule.ages();
@@ -185,7 +188,7 @@ impl AntiEntropyCore {
 
     /// Whether no [`Event::Tick`] up to `until_ms` would have an effect, unless another event comes
     /// first.
-    pub fn is_idle_until(&self, until_ms: u64) -> bool {
+    pub(crate) fn is_idle_until(&self, until_ms: u64) -> bool {
         let Rounds { running, asks, .. } = &self.rounds;
         running.is_empty()
             && asks.is_empty()
@@ -194,7 +197,7 @@ impl AntiEntropyCore {
     }
 
     /// What anti-entropy is doing for the shard.
-    pub fn task(&self, shard: ShardIndex) -> ShardTask {
+    pub(crate) fn task(&self, shard: ShardIndex) -> ShardTask {
         self.shards
             .get(&shard)
             .map_or(ShardTask::NotHeld, |shard| shard.catch_up.task())
@@ -563,7 +566,7 @@ impl AntiEntropyCore {
             } else if is_equal {
                 self.record_equal(now_ms, &start.outcome(), replica, effects);
             } else {
-                self.differs(now_ms, start, replica, effects);
+                self.differs(now_ms, start);
             }
         }
     }
@@ -576,13 +579,7 @@ impl AntiEntropyCore {
     }
 
     /// Leaves a difference to the peer if that will fetch, or queues a round once it has lasted.
-    fn differs(
-        &mut self,
-        now_ms: u64,
-        start: ComparisonStart,
-        replica: &dyn LocalReplica,
-        effects: &mut Vec<Effect>,
-    ) {
+    fn differs(&mut self, now_ms: u64, start: ComparisonStart) {
         let peer = start.pair.peer;
         let is_awaited = self.awaits(start.pair);
         let peer_will_fetch =
@@ -590,10 +587,6 @@ impl AntiEntropyCore {
         if peer_will_fetch && !is_awaited {
             self.schedule.left_to_peer(start.pair, now_ms);
         } else if self.schedule.found_different(start.pair, now_ms) {
-            if is_on(Mutation::ClockRaisedBeforeTheRound) {
-                // A read error is retried by the next comparison.
-                let _ = self.compared(&start.outcome(), replica, effects);
-            }
             self.rounds
                 .wait(urgency(self.shards.get(&start.pair.shard)), start);
         }
@@ -654,9 +647,7 @@ impl AntiEntropyCore {
             let with_outcomes =
                 |register| Some((Box::new(register), replica.newest_outcome_ms(shard).ok()?));
             let (register, newest_ms) = register.and_then(with_outcomes).unzip();
-            let outcomes_upto_ms = newest_ms
-                .flatten()
-                .filter(|_| !is_on(Mutation::OutcomesNotCopied));
+            let outcomes_upto_ms = newest_ms.flatten();
             sides.push(Some(ComparisonSide {
                 clock,
                 register,
@@ -759,8 +750,7 @@ impl AntiEntropyCore {
     }
 
     fn abort(&mut self, now_ms: u64, pair: ReplicaPair) {
-        if let Some(running) = self.rounds.running.remove(&pair) {
-            coverage::reach_if(Situation::CopyInterrupted, || !running.pages.is_empty());
+        if self.rounds.running.remove(&pair).is_some() {
             self.progress.failures += 1;
             self.progress.consecutive_failures += 1;
             let ReplicaPair { shard, peer } = pair;
@@ -1098,17 +1088,17 @@ impl AntiEntropyCore {
             pages.is_empty(),
             "the clock rises only once every copied page is durable"
         );
-        if is_on(Mutation::ClockRaisedToTheEndOfTheRound)
-            && let Ok(summary) = replica.summary(pair.shard)
-        {
-            start.own.committed = summary.committed;
-        }
+        mutation!(ClockRaisedToTheEndOfTheRound => {
+            if let Ok(summary) = replica.summary(pair.shard) {
+                start.own.committed = summary.committed;
+            }
+        });
 
         self.progress.rounds += 1;
         self.progress.consecutive_failures = 0;
         self.progress.items += round.items();
 
-        if round.is_one_sided() && !is_on(Mutation::FullReplicaTakenForEqual) {
+        if round.is_one_sided() {
             // This replica has everything that the peer has. The reverse is not true, so the peer
             // gets no `Finish`.
             return match self.compared(&start.outcome(), replica, effects) {

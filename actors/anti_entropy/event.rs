@@ -1,4 +1,4 @@
-//! The inputs and outputs of [`super::AntiEntropyCore`].
+//! The inputs and outputs of [`crate::core::AntiEntropyCore`].
 
 use crate::catch_up::ShardView;
 use crate::limits::Rate;
@@ -10,18 +10,18 @@ use troupe_shard::{RoundEnd, States, Transition, WriteError};
 
 /// Identifies an outgoing request within one run of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct AskId(pub u64);
+pub(crate) struct AskId(pub u64);
 
 /// Identifies an incoming request. The shell chooses it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct IncomingId(pub u64);
+pub(crate) struct IncomingId(pub u64);
 
 /// Identifies a merge within one run of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct MergeId(pub u64);
+pub(crate) struct MergeId(pub u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MergeOutcome {
+pub(crate) enum MergeOutcome {
     /// The states are durable.
     Stored,
     /// Nothing was merged, because the disk is full.
@@ -40,10 +40,10 @@ impl From<Result<(), WriteError>> for MergeOutcome {
     }
 }
 
-/// The inputs of [`super::AntiEntropyCore`].
+/// The inputs of [`crate::core::AntiEntropyCore`].
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it lives for one step")]
-pub enum Event {
+pub(crate) enum Event {
     /// Sent every [`troupe_base::limits::ANTI_ENTROPY_TICK_MS`], or more rarely while the core is
     /// idle.
     Tick,
@@ -90,7 +90,7 @@ pub enum Event {
 
 /// What the shell must do, in this order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// Send a request to a peer over the bulk link.
     Ask {
         /// Must be returned in [`Event::Answered`] within [`crate::AntiEntropyLimits::ask_ms`],
@@ -155,7 +155,7 @@ pub enum CompareNow {
 
 /// The part of the layout that anti-entropy needs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct AntiEntropyView {
+pub(crate) struct AntiEntropyView {
     /// The shards that any live version assigns to this node, with their replicas.
     pub shards: BTreeMap<ShardIndex, ShardView>,
     /// The newest version that all nodes acknowledged: none of their writes uses only older
@@ -165,7 +165,7 @@ pub struct AntiEntropyView {
 
 impl AntiEntropyView {
     /// The view of `layout` for those of `shards` that `node` holds.
-    pub fn of(
+    pub(crate) fn of(
         layout: &Layout,
         node: NodeId,
         shards: impl IntoIterator<Item = ShardIndex>,

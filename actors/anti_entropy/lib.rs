@@ -40,12 +40,9 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use self::core::AntiEntropyCore;
 pub use actor::{AntiEntropy, AntiEntropyParts, AntiEntropyService};
 pub use catch_up::{ShardTask, ShardView};
-pub use event::{
-    AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeOutcome,
-};
+pub use event::CompareNow;
 pub use limits::{AntiEntropyLimits, Rate};
 pub use message::{
     AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, CopiedPage,
@@ -54,4 +51,3 @@ pub use message::{
 pub use progress::{AntiEntropyProgress, FillProgress, PeerProgress, RoundFailure};
 pub use replica::{FetchedStates, LocalReplica, ShardSummary, Span};
 pub use round::{ResponseLimits, respond};
-pub use stored::StoredReplica;

@@ -7,7 +7,7 @@ use troupe_base::limits::{
     ANTI_ENTROPY_ROUNDS_MAX, LINK_TIMEOUT_MS,
 };
 
-/// The limits of anti-entropy. The simulator lowers them so that every run reaches them.
+/// The limits of anti-entropy. Tests lower them so that every run reaches them.
 #[derive(Clone, Copy, Debug)]
 pub struct AntiEntropyLimits {
     /// How often two replicas compare a shard.

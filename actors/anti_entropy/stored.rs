@@ -4,7 +4,6 @@ use super::replica::{FetchedStates, LocalReplica, ShardSummary, Span};
 use std::ops::ControlFlow;
 use troupe_base::ids::{ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::SHARD_SEGMENTS;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::Context;
 use troupe_shard::{ItemState, Register, ReplicaStatus, StoredShards, View};
 use troupe_store::outcomes::{OutcomeSpan, Outcomes};
@@ -13,7 +12,7 @@ use troupe_store::segments::{Segment, SegmentSet};
 use troupe_store::{ScannedItem, Snapshot, StoreError, outcomes};
 
 /// The [`LocalReplica`] of a node with real stores.
-pub struct StoredReplica<S> {
+pub(crate) struct StoredReplica<S> {
     pub shards: S,
 }
 
@@ -36,8 +35,7 @@ impl<S: StoredShards> StoredReplica<S> {
     /// clock reports different digests for equal rows. That forces a merge: a peer may know that
     /// the rows overwrote an older value, which a third replica still holds.
     fn reported_digest(&self, shard: ShardIndex, digest: u64) -> u64 {
-        let differs = self.shards.status(shard).is_clockless()
-            && !is_on(Mutation::ClocklessRowsTakenForEqual);
+        let differs = self.shards.status(shard).is_clockless();
         digest.rotate_left(u32::from(differs))
     }
 }

@@ -8,7 +8,7 @@
 //! | [`mod@format`] | the version of all stored and sent formats |
 //! | [`clock`] | this machine's clocks |
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
-//! | [`mutation`](mod@mutation), [`coverage`] | known bugs that tests switch on, and rare situations that they must reach |
+//! | [`mutation`](mod@mutation) | known bugs that tests switch on |
 //! | [`request_context`] | the request that a task works for: its id, its account and its waits |
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
 //! | [`probation`] | how long a disk or a link that has failed is distrusted |
@@ -25,7 +25,6 @@ pub mod blocking;
 pub mod change_signal;
 pub mod clock;
 pub mod cluster_time;
-pub mod coverage;
 pub mod format;
 pub mod ids;
 pub mod job;

@@ -6,7 +6,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterTime, TimeUnknown};
 use troupe_base::limits::{CLOCK_JUMP_MS_MIN, EXPIRY_UNIX_MS_MAX};
-use troupe_base::mutation::{Mutation, is_on};
 
 /// The low bits of an encoded [`Expiry`], which hold its millisecond.
 const MOMENT_BITS: u32 = 48;
@@ -71,17 +70,13 @@ impl Expiry {
     /// began after a distrusted jump, that is the time after the jump, as long as the trusted
     /// clocks have advanced as much.
     fn certainly_reached(self, time: ClusterTime) -> WallMs {
-        let distrusted_ms = if is_on(Mutation::LeaseOutlivesAJump) {
-            0
-        } else {
-            self.distrusted_ms
-        };
         // Without a jump, the latest time is ahead only by the transit of the clocks.
         let after_jump = time
             .latest
             .ok()
             .filter(|latest| latest.0 > time.earliest.0 + CLOCK_JUMP_MS_MIN);
-        WallMs(time.agreed.0.saturating_add(distrusted_ms)).min(after_jump.unwrap_or(time.earliest))
+        WallMs(time.agreed.0.saturating_add(self.distrusted_ms))
+            .min(after_jump.unwrap_or(time.earliest))
     }
 
     /// Whether the value has ended at `now`.
@@ -152,13 +147,7 @@ impl Item<'_> {
     /// their dots, so they are dead at every replica that merges this state. A value that is only
     /// hidden stays.
     pub fn discard_expired(&mut self, now: ClusterTime) {
-        if is_on(Mutation::ExpiredSiblingKept) {
-            return;
-        }
         self.discard(|value| match value {
-            Value::Expiring(_, expiry) if is_on(Mutation::HiddenValueSuperseded) => {
-                expiry.left_ms(now) == 0
-            }
             Value::Expiring(_, expiry) => expiry.is_due(now.agreed),
             Value::Expired(_) => true,
             Value::Tombstone | Value::Bytes(_) => false,

@@ -3,7 +3,6 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
-use troupe_base::mutation::{Mutation, is_on};
 
 /// The value of one write. [`Value::bytes`] tells a value from a deletion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -325,9 +324,6 @@ impl<'a> Item<'a> {
         branch.seen = dot.time;
 
         self.discard_overwritten();
-        if is_on(Mutation::OverwrittenDotForgotten) {
-            self.overwritten.clear();
-        }
     }
 
     /// Discards the siblings in `overwritten`, and keeps there only the dots that no branch covers.

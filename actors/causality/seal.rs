@@ -7,7 +7,6 @@ use std::hash::Hasher;
 use std::sync::Arc;
 use subtle::ConstantTimeEq;
 use troupe_base::ids::{PartitionHash, WriterId};
-use troupe_base::mutation::{Mutation, is_on};
 
 /// The cluster's key for authenticating causality tokens and seen markers. Clients can only return
 /// what this cluster issued, so their input never advances a clock or adds invented writer ids to
@@ -153,17 +152,6 @@ fn mac(
         SealPurpose::Marker => b"m",
         SealPurpose::KeyStream => b"s",
     });
-
-    let is_unbound =
-        is_on(Mutation::TokenOfAnotherItemAccepted) && matches!(purpose, SealPurpose::Token);
-    let binding = if is_unbound {
-        Binding {
-            partition: PartitionHash([0; 16]),
-            sort_key: None,
-        }
-    } else {
-        binding
-    };
 
     mac.write(&binding.partition.0);
     if let Some(sort_key) = binding.sort_key {

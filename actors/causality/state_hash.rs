@@ -6,7 +6,6 @@ use super::item::{Item, Value};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
-use troupe_base::mutation::{Mutation, is_on};
 
 impl Item<'_> {
     /// A hash of the live dots and of which of them are tombstones; 0 without any, as for an item
@@ -45,11 +44,6 @@ impl Item<'_> {
         kind: impl Fn(&Value<'_>) -> u64,
     ) -> u64 {
         let mut hash = 0;
-        if is_on(Mutation::ContextTakenForState) {
-            return self.branches().iter().fold(0, |hash, branch| {
-                mixed(mixed(hash, branch.writer.0), branch.seen)
-            });
-        }
         for (dot, value) in siblings {
             hash = mixed(hash, dot.writer.0);
             hash = mixed(hash, dot.time);

@@ -11,7 +11,6 @@ use super::work::Action;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::CONTROL_CONFIRM_S;
-use troupe_base::mutation::{Mutation, is_on};
 
 /// The decrees that this node got chosen and has applied, while their callers wait.
 #[derive(Debug, Default)]
@@ -128,8 +127,7 @@ impl UnconfirmedChange {
         let by_all = matches!(self.pending.command().change(), Command::CloseBucket { .. });
         let mut missing = peers.linked().difference(&self.held_by);
         let is_everywhere = !by_all || !missing.any(|peer| peers.trusted().contains(*peer));
-        let is_enough = held >= needed || is_on(Mutation::ChangeAcknowledgedWithoutMajority);
-        is_enough && is_everywhere
+        held >= needed && is_everywhere
     }
 
     /// The number of voters that hold the change, and the number required.

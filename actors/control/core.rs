@@ -28,9 +28,8 @@ use crate::layout::LayoutParameters;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use troupe_base::clock::WallMs;
-use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::{ClusterId, NodeId};
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_store::lane::PersistError;
 
 /// The control plane of one node. It votes on operators' changes one decree at a time, publishes
@@ -487,10 +486,6 @@ impl ControlCore {
     }
 
     fn on_persist_failed(&mut self, error: PersistError) {
-        coverage::reach(Situation::ControlChangeNotStored);
-        if is_on(Mutation::RefusedChangeMade) {
-            return self.on_persisted();
-        }
         let Some((_, then)) = self.queue.end() else {
             return;
         };
@@ -544,10 +539,11 @@ impl ControlCore {
         };
         if acceptor == *self.durable.acceptor() {
             self.reply_to_proposer(from, answer);
-        } else if is_on(Mutation::AcceptorAnswersBeforePersist) {
-            self.reply_to_proposer(from, answer);
-            self.persist_acceptor(acceptor, AfterPersist::Broadcast);
         } else {
+            mutation!(AcceptorAnswersBeforePersist => {
+                self.reply_to_proposer(from, answer);
+                return self.persist_acceptor(acceptor, AfterPersist::Broadcast);
+            });
             self.persist_acceptor(acceptor, AfterPersist::Reply { to: from, answer });
         }
     }
@@ -597,9 +593,7 @@ impl ControlCore {
                 self.durable.applying(&decree),
                 AfterPersist::DecreeApplied { decree, sender },
             );
-            if is_on(Mutation::PublishBeforePersist) {
-                self.on_persisted();
-            }
+            mutation!(PublishBeforePersist => self.on_persisted());
         }
     }
 
@@ -817,9 +811,8 @@ impl ControlCore {
     /// Handles a peer's confirmation that it held the same rows when this node asked. This node
     /// therefore knows everything that the peer knew at `asked_ms`.
     fn on_same(&mut self, from: NodeId, asked_ms: u64, is_intact: bool) {
-        let counts = is_intact || is_on(Mutation::RecoveringNodeConfirms);
         // A time in the future belongs to a request from before a restart.
-        if counts && asked_ms <= self.uptime_ms {
+        if is_intact && asked_ms <= self.uptime_ms {
             self.status.record_agreement(from, asked_ms);
         }
         self.join();

@@ -11,7 +11,6 @@ use std::num::NonZeroU64;
 use troupe_base::format::{FormatRange, FormatVersion};
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::TOKEN_KEYS_MAX;
-use troupe_base::mutation::{Mutation, is_on};
 
 /// A cluster secret, generated at a node's first start. If several nodes generated one before they
 /// met, the oldest seals new tokens, and tokens sealed with the others stay valid.
@@ -323,9 +322,6 @@ impl ClusterFormat {
 
     /// The version to which `program` raises its store.
     pub(super) fn of_store(self, program: FormatRange) -> FormatVersion {
-        if is_on(Mutation::StoreRaisedByTheProgram) {
-            return program.newest;
-        }
         self.target.clamp(program.oldest, program.newest)
     }
 }

@@ -19,7 +19,6 @@ use crate::layout::{Layout, LayoutVersion, ReplicaSet};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::NEWCOMER_ABSENT_MS;
-use troupe_base::mutation::{Mutation, is_on};
 
 /// What one voter knows of absent nodes.
 #[derive(Debug, Default)]
@@ -90,15 +89,10 @@ impl Absences {
     ) -> BTreeSet<NodeId> {
         let since = |node| (node, self.since_ms.get(&node).copied().unwrap_or(uptime_ms));
         self.since_ms = unlinked.map(since).collect();
-        let bound_ms = if is_on(Mutation::NewcomerSkippedWhileItServes) {
-            0
-        } else {
-            NEWCOMER_ABSENT_MS
-        };
         let absent = self
             .since_ms
             .iter()
-            .filter(|(_, since)| uptime_ms.saturating_sub(**since) >= bound_ms);
+            .filter(|(_, since)| uptime_ms.saturating_sub(**since) >= NEWCOMER_ABSENT_MS);
         absent.map(|(node, _)| *node).collect()
     }
 
@@ -123,11 +117,7 @@ impl Absences {
     ) -> BTreeSet<NodeId> {
         let reports = voters.iter().filter_map(|voter| self.reports.get(voter));
         let reports = reports.filter(|(reported_at, _)| *reported_at == version);
-        let others_needed = if is_on(Mutation::NewcomersJudgedByOneVoter) {
-            0
-        } else {
-            voters.len() / 2
-        };
+        let others_needed = voters.len() / 2;
         let is_agreed = |node: &&NodeId| {
             reports
                 .clone()

@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{LAYOUT_ANSWER_VERSIONS_MAX, LAYOUT_ANSWERS_PER_TICK_MAX};
-use troupe_base::mutation::{Mutation, is_on};
 
 /// One node's view of its peers.
 #[derive(Debug)]
@@ -115,7 +114,7 @@ impl KnownPeers {
         envelope: &mut Envelope,
     ) -> bool {
         if self.trusted != Trusted::Anyone {
-            return self.trusted.contains(from) || is_on(Mutation::NodeWithoutRoleObeyed);
+            return self.trusted.contains(from);
         }
 
         if envelope.cluster.is_some() {
@@ -215,7 +214,7 @@ impl KnownPeers {
         to: NodeId,
         envelope: Envelope,
     ) -> Option<Envelope> {
-        if self.trusted.contains(to) || is_on(Mutation::SecretsSentToNodeWithoutRole) {
+        if self.trusted.contains(to) {
             return Some(envelope);
         }
 

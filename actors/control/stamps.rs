@@ -20,7 +20,6 @@ use troupe_base::ids::NodeId;
 use troupe_base::limits::{
     CLOCK_OFF_MS, CLOCK_PULL_MAX_MS, STAMP_AHEAD_MS_MAX, STAMP_CEILING_MS, WALL_MS_MAX,
 };
-use troupe_base::mutation::{Mutation, is_on};
 
 /// One node's source of stamps. In every method `state` is the node's durable state, which names
 /// the voters.
@@ -115,9 +114,7 @@ impl HybridClock {
     /// Whether later changes can be stamped above everything in `offered`.
     pub(super) fn can_overwrite(&self, state: &ControlState, offered: &ControlState) -> bool {
         let newest_ms = offered.newest_ms();
-        newest_ms <= STAMP_CEILING_MS
-            || newest_ms <= STAMP_CEILING_MS + self.time_ms(state)
-            || is_on(Mutation::EveryStampTaken)
+        newest_ms <= STAMP_CEILING_MS || newest_ms <= STAMP_CEILING_MS + self.time_ms(state)
     }
 
     /// This node's clock, or the cluster time if that is known and far from it. At most

@@ -18,7 +18,6 @@ use crate::layout::Layout;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::NodeId;
-use troupe_base::mutation::{Mutation, is_on};
 
 /// The steps between the two decrees.
 #[derive(Debug, Default)]
@@ -51,7 +50,7 @@ impl Upgrade {
         if version <= active || !durable.program().contains(version) {
             return None;
         }
-        if durable.store_format() < version && !is_on(Mutation::RaiseReportedBeforePersist) {
+        if durable.store_format() < version {
             return Some(Action::Queue(Job::RaiseStore));
         }
         let first_voter = *durable.state().voters().first()?;
@@ -120,5 +119,4 @@ fn are_all(state: &ControlState, layout: &Layout, raised: &BTreeSet<NodeId>) -> 
         .nodes()
         .union(&state.voters())
         .all(|node| raised.contains(node))
-        || is_on(Mutation::FormatActivatedWithoutAllNodes)
 }

@@ -9,11 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{ABOUT_BYTES_MAX, PEER_ADDR_BYTES_MAX};
-use troupe_base::mutation::{Mutation, is_on};
 
 /// The address that a node advertises: a host name or an IP address, and a port.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -111,9 +108,7 @@ impl foca::Identity for MemberId {
 
     fn renew(&self) -> Option<MemberId> {
         let renewed = self.renewed();
-        let is_later =
-            renewed.generation() > self.generation() && !is_on(Mutation::IdentityNotRenewed);
-        coverage::reach_if(Situation::MemberRenewsIdentity, || is_later);
+        let is_later = renewed.generation() > self.generation();
         is_later.then_some(renewed)
     }
 

@@ -478,7 +478,7 @@ pub fn read_items<'s>(
 ///
 /// # Errors
 /// [`StoreError`] if the snapshot cannot be read.
-pub fn items_page<'s>(
+pub(crate) fn items_page<'s>(
     snapshot: &'s impl Snapshot,
     partition: PartitionHash,
     query: PageQuery<'_>,
@@ -576,7 +576,7 @@ fn is_listed(query: PageQuery<'_>, stored: &StoredItem<'_>) -> bool {
 ///
 /// # Errors
 /// [`StoreError`] if the snapshot cannot be read.
-pub fn index_page(
+pub(crate) fn index_page(
     snapshot: &impl Snapshot,
     bucket: BucketId,
     range: &KeyRange,

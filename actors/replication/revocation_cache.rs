@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use troupe_base::clock::lease_now;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{CUT_OFF_AFTER_MS, REVOCATION_USERS_MAX};
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_control::{KeyId, Revocation};
 use troupe_quorum::ReadError;
 
@@ -61,18 +61,17 @@ impl UserRevocations {
 
     pub(crate) fn is_fresh(&self) -> bool {
         let is_recent = |at| lease_now() < at + Duration::from_millis(CUT_OFF_AFTER_MS);
-        self.0
-            .borrow()
-            .read_at
-            .is_some_and(|at| is_recent(at) || is_on(Mutation::StaleRevocationsTrusted))
+        let read_at = self.0.borrow().read_at;
+        mutation!(StaleRevocationsTrusted => return read_at.is_some());
+        read_at.is_some_and(is_recent)
     }
 
     pub(crate) fn learn(&self, revocations: Vec<Revocation>, read_at: Option<Instant>) {
         self.0.send_if_modified(|known| {
             let before = known.revocations.clone();
-            if read_at.is_some() && is_on(Mutation::RevocationsReplacedByRead) {
+            mutation!(RevocationsReplacedByRead => if read_at.is_some() {
                 known.revocations.clear();
-            }
+            });
             revocations
                 .into_iter()
                 .for_each(|revocation| revocation.add_to(&mut known.revocations));

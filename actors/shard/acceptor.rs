@@ -7,10 +7,9 @@ use super::register::{Lineage, Proposal, ProposalId, Register, RegisterBallot};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::borrow::Cow;
-use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::{ItemKey, ShardIndex};
 use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::{Context, Item};
 use troupe_store::StoreError;
 use troupe_store::outcomes::{KnownOutcome, TransactionId};
@@ -176,16 +175,18 @@ impl RegisterPromise {
     /// Whether a leader that knows `finished` evaluates its group in the same way with this promise
     /// and without it.
     pub(super) fn tells_nothing_new(&self, finished: ProposalId) -> bool {
-        let is_new = |known: &KnownOutcome| match known {
-            KnownOutcome::Unseen => false,
-            KnownOutcome::Forgotten => !is_on(Mutation::OfferAcceptedOverAPurge),
-            KnownOutcome::Recorded(_) => !is_on(Mutation::OfferAcceptedOverAnOutcome),
+        let is_new = |known: &KnownOutcome| {
+            mutation!(OfferAcceptedOverAPurge => return matches!(known, KnownOutcome::Recorded(_)));
+            mutation!(OfferAcceptedOverAnOutcome => return *known == KnownOutcome::Forgotten);
+            *known != KnownOutcome::Unseen
         };
+        let has_same_rows = self.items.iter().all(Option::is_none);
+        mutation!(OfferAcceptedOverOtherRows => let has_same_rows = true);
+
         self.is_complete
             && self.newer.is_none()
             && self.newest_time <= finished.time
-            && (self.items.iter().all(Option::is_none)
-                || is_on(Mutation::OfferAcceptedOverOtherRows))
+            && has_same_rows
             && !self.outcomes.iter().any(is_new)
             && !self.has_unlisted_keys
     }
@@ -328,16 +329,17 @@ impl ShardAcceptor {
                 });
             }
 
-            RegisterRequest::Accept { id, .. }
-                if id.ballot < promised && !is_on(Mutation::AcceptedBelowThePromise) =>
-            {
-                return Err(promised);
-            }
             RegisterRequest::Accept {
                 id,
                 proposal,
                 lineage,
             } => {
+                let is_outbid = id.ballot < promised;
+                mutation!(AcceptedBelowThePromise => let is_outbid = false);
+                if is_outbid {
+                    return Err(promised);
+                }
+
                 let open = Some(proposal.clone());
                 register.join(&Register {
                     promised: id.ballot,
@@ -354,9 +356,6 @@ impl ShardAcceptor {
     pub(super) fn copy(&mut self, other: &Register) {
         let before = self.kept.clone();
         self.kept.join(other);
-        coverage::reach_if(Situation::OpenProposalCopied, || {
-            self.kept.open.is_some() && self.kept.open != before.open
-        });
 
         if self.kept != before {
             self.is_dirty = true;

@@ -2,9 +2,7 @@
 
 use super::dots::Dots;
 use std::collections::{BTreeSet, VecDeque};
-use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::{ItemKey, PartitionHash, SortKey, WriterId};
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Dot, SeenMarker};
 use troupe_store::Position;
 use troupe_store::range::KeyRange;
@@ -94,7 +92,6 @@ impl RecentChanges {
         let Some(key) = key else { return };
         if self.changes.len() >= self.changes_max
             && let Some((time, _)) = self.changes.pop_front()
-            && !is_on(Mutation::RingFloorNotRaised)
         {
             self.floor = time;
         }
@@ -121,9 +118,7 @@ impl RecentChanges {
 
         // Only this replica's writer ids count, each as far as its history goes here.
         let position = |(writer, time): (WriterId, u64)| {
-            let end = dots
-                .end_of(writer)
-                .or(is_on(Mutation::MarkerOfAnotherReplica).then_some(time))?;
+            let end = dots.end_of(writer)?;
             Some(time.min(end))
         };
         let Some(after) = marker.positions().filter_map(position).max() else {
@@ -137,7 +132,6 @@ impl RecentChanges {
         let since = if self.floor <= after {
             Since::Recent(self.recent(after, partition, range))
         } else {
-            coverage::reach(Situation::MarkerOlderThanRecentChanges);
             Since::Unseen
         };
         Changes {
@@ -157,9 +151,7 @@ impl RecentChanges {
             dots.end_of(writer).is_some_and(|end| time > end)
                 || (was_opened && !self.has_reached(time))
         };
-        marker.issued().is_some()
-            && marker.positions().any(is_ahead)
-            && !is_on(Mutation::MarkerAheadLowered)
+        marker.issued().is_some() && marker.positions().any(is_ahead)
     }
 
     /// Whether this history can have had `position`. A disk that was rolled back to a clean stop

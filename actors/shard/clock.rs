@@ -30,10 +30,9 @@
 use super::RoundEnd;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::{NodeId, WriterId};
 use troupe_base::limits::OPEN_WRITERS_MAX;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::{CLOSED, Context};
 use troupe_control::layout::ReplicaSet;
 
@@ -159,7 +158,7 @@ impl ShardClock {
 
     /// Whether a round that began at `began` was with this copy. A round with a removed copy would
     /// raise the clock over values that were removed with it.
-    pub fn is_of_this_copy(&self, began: Moment) -> bool {
+    pub(crate) fn is_of_this_copy(&self, began: Moment) -> bool {
         began >= self.since
     }
 
@@ -271,11 +270,8 @@ impl ShardClock {
             .iter()
             .map(|replica| self.finished_at.get(replica).copied().unwrap_or(0))
             .min();
-        let time = if is_on(Mutation::RegisterCoveredByOneRound) {
-            side.finished
-        } else {
-            at_all.unwrap_or(0)
-        };
+        let time = at_all.unwrap_or(0);
+        mutation!(RegisterCoveredByOneRound => let time = side.finished);
         self.raise(WriterId::REGISTER, time);
     }
 
@@ -288,8 +284,7 @@ impl ShardClock {
         };
         let mut times: Vec<u64> = read_set.nodes.iter().map(shown).collect();
         times.sort_unstable();
-        let majority =
-            read_set.majority() - usize::from(is_on(Mutation::RegisterCoveredByAMinority));
+        let majority = read_set.majority();
         let by_majority = times
             .into_iter()
             .nth_back(majority.saturating_sub(1))
@@ -316,32 +311,22 @@ impl ShardClock {
         }
 
         // A request of the peer may predate what this replica has learned, so only answers count.
-        let closes_early = is_on(Mutation::ClosedOverWhatIsUnderWay);
-        if !is_answer && !closes_early {
+        if !is_answer {
             return;
         }
 
-        coverage::reach_if(Situation::WriterKeptOpenByWritesInFlight, || {
-            self.open
-                .keys()
-                .any(|writer| *writer != side.writer && under_way.contains(writer))
-        });
-
         let mut closed = Vec::new();
-        let is_at_rest = |writer: &WriterId| {
-            *writer != side.writer && (!under_way.contains(writer) || closes_early)
-        };
+        let is_at_rest = |writer: &WriterId| *writer != side.writer && !under_way.contains(writer);
         for (&writer, open) in self
             .open
             .iter_mut()
             .filter(|(writer, _)| is_at_rest(writer))
         {
-            let counts = side.is_complete || is_on(Mutation::IncompleteReplicaClosesWriters);
             let is_evidence = match open.ended {
                 // The writer id existed before the round, and the peer mints under another one.
                 None => open.first_seen <= began,
                 // The round has brought all values of the writer id that the peer has.
-                Some(ended) => counts && ended <= began,
+                Some(ended) => side.is_complete && ended <= began,
             };
             if is_evidence {
                 open.add(side.peer);
@@ -352,7 +337,6 @@ impl ShardClock {
                 open.end(self.now.advance());
             }
             if open.ended.is_some() && open.has_all(others) {
-                coverage::reach(Situation::WriterClosedByRounds);
                 closed.push(writer);
             }
         }
@@ -380,7 +364,8 @@ impl ShardClock {
 
     /// Whether the next batch has to store the shard's row.
     pub fn is_dirty(&self) -> bool {
-        self.is_dirty && !is_on(Mutation::StrippedByAClockNotStored)
+        mutation!(StrippedByAClockNotStored => return false);
+        self.is_dirty
     }
 
     /// The clock for the shard's row that the next batch stores.
@@ -393,7 +378,7 @@ impl ShardClock {
     /// Has the next batch store the shard's row, because that batch removes tombstones and the
     /// clock takes their place.
     pub fn require_stored(&mut self) {
-        self.is_dirty |= !is_on(Mutation::DroppedWithoutTheClock);
+        self.is_dirty = true;
     }
 
     /// Has the next batch store the shard's row, for example because the batch that carried it may

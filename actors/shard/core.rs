@@ -27,15 +27,13 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterTime;
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::ids::{ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
     BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT, PROPOSAL_BYTES_MAX,
     RECENT_CHANGES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX, SHARD_WRITES_IN_FLIGHT_MAX,
     TOMBSTONE_DELAY_MS_DEFAULT, WRITER_HISTORY_MAX,
 };
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::{Context, Dot, Item, SeenMarker};
 use troupe_control::layout::Layout;
 use troupe_store::lane::PersistError;
@@ -44,8 +42,7 @@ use troupe_store::schedule::ScheduleKey;
 use troupe_store::totals::Growth;
 use troupe_store::{Epoch, Position, ShardMeta, ShardState, StoreError, StoredItem, Write};
 
-/// The bounds of a shard. An operator may set the first two. The simulator sets all of them so low
-/// that it reaches them.
+/// The bounds of a shard. An operator may set the first two. Tests lower them all.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardLimits {
     /// Concurrent values that one item may hold before a client write without a covering token is
@@ -131,7 +128,7 @@ impl Staged {
     }
 
     /// Takes the receipts, which are valid once [`Effect::Answer`] reports success.
-    pub fn take_receipts(&mut self) -> Vec<Receipt> {
+    pub(crate) fn take_receipts(&mut self) -> Vec<Receipt> {
         std::mem::take(&mut self.receipts).into_vec()
     }
 
@@ -219,7 +216,7 @@ impl ShardCore {
 
     /// Restores the stored register of a shard that was just opened; `None` if its row is damaged.
     /// What the replica had promised is then lost, so it has to be compared with the others.
-    pub fn restore_register(&mut self, stored: Option<Register>) {
+    pub(crate) fn restore_register(&mut self, stored: Option<Register>) {
         let Some(stored) = stored else {
             self.acceptor.mark_dirty();
             return self.completeness.apply(Transition::DataLost);
@@ -263,9 +260,9 @@ impl ShardCore {
             // A round with a copy that has since been removed proves nothing about this copy.
             Event::RoundStored(end) if !self.clock.is_of_this_copy(end.began) => {}
             Event::RoundStored(end) => {
-                if !is_on(Mutation::RegisterNotCopied) {
-                    self.acceptor.copy(&end.register);
-                }
+                let register = &end.register;
+                mutation!(RegisterNotCopied => let register = &Register::default());
+                self.acceptor.copy(register);
                 self.clock.round_is_stored(&end);
             }
             Event::Transition(transition) => self.transition(transition),
@@ -359,18 +356,9 @@ impl ShardCore {
             return Err(PollError::MarkerLost);
         }
 
-        let mut changes = self.recent.since(&self.dots, partition, range, marker);
+        let changes = self.recent.since(&self.dots, partition, range, marker);
         if !marker.is_lasting() && self.horizon.expires(now, marker, &changes) {
-            coverage::reach(Situation::MarkerExpires);
             return Err(PollError::MarkerExpired);
-        }
-        if is_on(Mutation::MarkerOfWhatWasMinted) {
-            changes.marker.seen = self
-                .dots
-                .newest()
-                .map(|dot| (dot.writer, dot.time))
-                .into_iter()
-                .collect();
         }
         Ok(changes)
     }
@@ -384,7 +372,6 @@ impl ShardCore {
             && marker
                 .positions()
                 .all(|(writer, _)| writer != self.dots.writer())
-            && !is_on(Mutation::MarkerFromBeforeRestoreAccepted)
     }
 
     /// Whether the shard's stored row or register is out of date. Item rows written from now on may
@@ -440,7 +427,7 @@ impl ShardCore {
         self.completeness.apply(transition);
         let is_received =
             before == ShardState::Receiving && self.status().state == ShardState::Live;
-        if is_received && !is_on(Mutation::ReceivedUnderTheSameWriter) {
+        if is_received {
             self.retire_writer();
         }
     }
@@ -611,7 +598,8 @@ impl ShardCore {
     ) -> Result<(Staged, RegisterReply), WriteError> {
         self.admit_batch()?;
         let status = self.status();
-        let is_trusted = is_sole || is_on(Mutation::RecoveringReplicaAccepts);
+        let is_trusted = is_sole;
+        mutation!(RecoveringReplicaAccepts => let is_trusted = true);
         if self.completeness.is_dropping() || (status.is_recovering() && !is_trusted) {
             return Err(WriteError::NoCoordinator);
         }
@@ -708,7 +696,7 @@ impl ShardCore {
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.
-    pub fn stage_removal(
+    pub(crate) fn stage_removal(
         &mut self,
         now: WallMs,
         why: Removal,
@@ -774,7 +762,7 @@ impl ShardCore {
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.
-    pub fn stage_expiry(
+    pub(crate) fn stage_expiry(
         &mut self,
         now: WallMs,
         upto: WallMs,
@@ -998,11 +986,7 @@ impl ShardCore {
 
         self.observe_writers(&states.clock, theirs.iter().map(|(_, item)| item));
         let ours = self.clock.known(self.dots.newest_time());
-        let ours = if is_on(Mutation::OwnClockLeftOutOfMerges) {
-            Context::empty()
-        } else {
-            ours
-        };
+        mutation!(OwnClockLeftOutOfMerges => let ours = Context::empty());
 
         let mut theirs = theirs.into_iter().peekable();
         while let Some((state, first)) = theirs.next() {
@@ -1045,9 +1029,6 @@ impl ShardCore {
             // An unchanged item is not stored again, but its last change must become durable.
             if new == old.item {
                 staged.after = staged.after.max(self.overlay.batch_of(&key));
-                coverage::reach_if(Situation::MergeAwaitsEarlierBatch, || {
-                    staged.after.is_some()
-                });
             } else {
                 self.put_merged(now, state, key, &old, &new, &mut staged)?;
             }
@@ -1084,10 +1065,7 @@ impl ShardCore {
         ours: &Context,
         theirs: &Context,
     ) {
-        if is_on(Mutation::MergeReplaces) {
-            *item = other;
-            return;
-        }
+        mutation!(MergeReplaces => return item.clone_from(&other));
         item.merge_stripped(ours, other, theirs, self.clock.strips_by());
     }
 
@@ -1110,7 +1088,6 @@ impl ShardCore {
 
         // Not even a tombstone is left, so the other replica has collected it.
         if new.sibling_count() == 0 && old.item.sibling_count() > 0 {
-            coverage::reach(Situation::MergeRemovesLastSibling);
             // A range poll that has seen a tombstone's row has seen the deletion.
             let deleted_at = if old.item.is_tombstone() {
                 old.changed
@@ -1161,10 +1138,8 @@ impl ShardCore {
     /// The encoded state of an item that has a change in flight. It takes precedence over the
     /// stored row.
     fn uncommitted(&self, key: &ItemKey) -> Option<Bytes> {
-        self.overlay
-            .get(key)
-            .filter(|_| !is_on(Mutation::OverlayIgnored))
-            .cloned()
+        mutation!(OverlayIgnored => return None);
+        self.overlay.get(key).cloned()
     }
 
     /// The next batch, still without rows. With a layout it needs a write quorum, without one only
@@ -1203,18 +1178,13 @@ impl ShardCore {
             "another event came in between"
         );
 
-        if is_write && is_on(Mutation::NotifyBeforeCommit) {
-            self.wake(&batch.dots, effects);
-        }
-        if is_write && is_on(Mutation::ClockOfWhatWasMinted) {
+        mutation!(NotifyBeforeCommit => if is_write { self.wake(&batch.dots, effects); });
+        mutation!(ClockOfWhatWasMinted => if is_write {
             self.clock.committed_up_to(self.dots.newest_time());
-        }
-        if !is_write && is_on(Mutation::MergeAcknowledgedBeforeTheCommit) {
-            effects.push(Effect::Answer {
-                request,
-                outcome: Ok(()),
-            });
-        }
+        });
+        mutation!(MergeAcknowledgedBeforeTheCommit => if !is_write {
+            effects.push(Effect::Answer { request, outcome: Ok(()) });
+        });
 
         if !needs_lane {
             // The request changes nothing, so it is answered as soon as the states that it found
@@ -1241,11 +1211,8 @@ impl ShardCore {
         self.persist(writes, batch, effects);
 
         if !peers.is_empty() {
-            let clock = if is_on(Mutation::StateSentStripped) {
-                Context::empty()
-            } else {
-                self.clock.advertised()
-            };
+            let clock = self.clock.advertised();
+            mutation!(StateSentStripped => let clock = Context::empty());
             effects.push(Effect::SendMerge {
                 batch: id,
                 peers,
@@ -1322,9 +1289,9 @@ impl ShardCore {
         }
 
         self.settle(id, effects);
-        if !is_on(Mutation::NotifyBeforeCommit) {
-            self.wake(&dots, effects);
-        }
+        let committed = dots.as_slice();
+        mutation!(NotifyBeforeCommit => let committed = &committed[..0]);
+        self.wake(committed, effects);
 
         for (dot, key) in dots {
             self.overlay.committed(id, &key);
@@ -1360,9 +1327,7 @@ impl ShardCore {
                 .unstored()
                 .any(|later| later.has_sent_dots_of(writer));
             self.fence = self.fence.raised();
-            if !is_on(Mutation::OverlayKeptAfterRefusal) {
-                self.overlay.clear();
-            }
+            self.overlay.clear();
 
             // The refused batches may have carried the shard's row.
             self.dots.mark_dirty();
@@ -1485,14 +1450,14 @@ fn state_to_send(put: &Write, new: &Item<'_>, context: &Context) -> Option<ItemS
     };
     let partition = partition.clone();
     let sort_key = sort_key.clone();
-    if is_on(Mutation::MergeSentAsDelta) {
+    mutation!(MergeSentAsDelta => {
         let mut delta = Item::empty();
         let (dot, value) = new
             .siblings()
             .find(|(dot, _)| dot.time == row.changed().0)?;
         delta.write(dot, context, value.borrowed());
         return Some(ItemState::own(partition, sort_key, delta.encode().into()));
-    }
+    });
     Some(ItemState::own(partition, sort_key, row.item()))
 }
 

@@ -3,10 +3,9 @@
 use super::ShardLimits;
 use sha2::{Digest, Sha256};
 use troupe_base::clock::WallMs;
-use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::{ShardIndex, WriterId};
 use troupe_base::limits::WATERMARK_STEP_MS;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::{Context, Dot, Item};
 use troupe_store::{Epoch, Position, ShardMeta, ShardState};
 
@@ -48,25 +47,20 @@ impl Dots {
         limits: ShardLimits,
         seed: [u8; 32],
     ) -> Dots {
-        let is_epoch = |stored| stored == epoch || is_on(Mutation::WriterIdReusedAfterDataLoss);
+        mutation!(WriterIdReusedAfterDataLoss => let epoch = Epoch(0));
         let is_resumed = meta
             .as_ref()
-            .is_some_and(|meta| is_epoch(meta.epoch) && !meta.writers.is_empty());
+            .is_some_and(|meta| meta.epoch == epoch && !meta.writers.is_empty());
 
         let (writers, ends, watermark) = meta.map_or_else(Default::default, |meta| {
             (meta.writers.clone(), meta.ends.clone(), meta.watermark)
         });
-        let newest = if is_on(Mutation::WatermarkIgnored) {
-            0
-        } else {
-            watermark
-        };
         let writers_max = limits.writer_history_max;
         let mut dots = Dots {
             epoch,
             writers,
             ends,
-            newest,
+            newest: watermark,
             watermark,
             writers_max,
             seed,
@@ -75,11 +69,7 @@ impl Dots {
         };
 
         if !is_resumed {
-            let is_reused = is_on(Mutation::WriterIdReusedAfterDataLoss);
-            dots.begin_writer(first_writer(
-                shard,
-                if is_reused { Epoch(0) } else { epoch },
-            ));
+            dots.begin_writer(first_writer(shard, epoch));
         }
         dots
     }
@@ -129,15 +119,8 @@ impl Dots {
     pub(super) fn mint(&mut self, now: WallMs, context: &Context, item: &Item<'_>) -> Dot {
         let writer = match self.writers.last().copied() {
             Some(writer) if self.newest >= newest_known_time(writer, context, item) => writer,
-            Some(writer) if is_on(Mutation::UnknownDotOfMineTaken) => writer,
-            Some(_) | None => {
-                coverage::reach(Situation::OwnUnknownDotInToken);
-                self.draw_writer()
-            }
+            Some(_) | None => self.draw_writer(),
         };
-        coverage::reach_if(Situation::DotMintedBehindWallClock, || {
-            self.newest > now.0.saturating_add(WATERMARK_STEP_MS)
-        });
 
         self.newest = self.newest.saturating_add(1).max(now.0);
         Dot {
@@ -159,7 +142,7 @@ impl Dots {
     /// Retires the current writer id if another replica knows a dot of it, at `known`, that was
     /// never minted here.
     pub(super) fn retire_if_behind(&mut self, known: u64) {
-        if known > self.newest && !is_on(Mutation::UnknownDotOfMineTaken) {
+        if known > self.newest {
             self.draw_writer();
         }
     }
@@ -185,17 +168,12 @@ impl Dots {
         if self.newest > self.watermark {
             self.watermark = self.newest.saturating_add(WATERMARK_STEP_MS);
         }
-        let watermark = if is_on(Mutation::WatermarkNotAhead) {
-            self.newest
-        } else {
-            self.watermark
-        };
 
         ShardMeta {
             epoch: self.epoch,
             writers: self.writers.clone(),
             ends: self.ends.clone(),
-            watermark,
+            watermark: self.watermark,
             clock,
             state,
             collected_upto,
@@ -225,7 +203,6 @@ impl Dots {
         self.writers.push(writer);
 
         let surplus = self.writers.len().saturating_sub(self.writers_max);
-        coverage::reach_if(Situation::OldestWriterDropped, || surplus > 0);
         self.writers.drain(..surplus);
         self.ends.drain(..surplus);
 

@@ -7,11 +7,9 @@
 
 use super::{BatchId, Fence, RequestId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::ids::{ItemKey, NodeId, ShardIndex, WriterId};
 use troupe_base::limits::PEER_TICKS_MAX;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::Dot;
 use troupe_control::layout::{Layout, ReplicaSet};
 
@@ -332,9 +330,6 @@ impl Quorum {
     /// required, because its shard has to remember the dot. That commit counts in each set that
     /// contains the node.
     pub(super) fn status(&self) -> QuorumStatus {
-        if is_on(Mutation::QuorumCountedOverVersionsTogether) {
-            return self.status_over_all_sets();
-        }
         let mut is_reached = self.is_own_durable;
         for set in self.sets() {
             let durable = set
@@ -406,16 +401,8 @@ impl Quorum {
     /// Voids the peer's acknowledgement, which came from a disk that may no longer exist. No later
     /// one counts either.
     pub(super) fn peer_lost_data(&mut self, peer: NodeId) {
-        coverage::reach_if(Situation::PeerRestartsDuringWrite, || {
-            self.peers.iter().any(|(node, _)| *node == peer)
-        });
-        let counts =
-            |ack| ack == PeerAck::Durable && is_on(Mutation::AckOfAnEarlierIncarnationCounted);
-        if let Some((_, ack)) = self
-            .peers
-            .iter_mut()
-            .find(|(node, ack)| *node == peer && !counts(*ack))
-        {
+        if let Some((_, ack)) = self.peers.iter_mut().find(|(node, _)| *node == peer) {
+            mutation!(AckOfAnEarlierIncarnationCounted => if *ack == PeerAck::Durable { return; });
             *ack = PeerAck::Failed;
         }
     }
@@ -447,24 +434,5 @@ impl Quorum {
             .iter()
             .find(|(peer, _)| *peer == node)
             .map_or(PeerAck::Failed, |(_, ack)| *ack)
-    }
-
-    fn status_over_all_sets(&self) -> QuorumStatus {
-        let needed = self
-            .sets()
-            .iter()
-            .map(|set| set.write_quorum)
-            .max()
-            .unwrap_or(0);
-        let peers = self
-            .peers
-            .iter()
-            .filter(|(_, ack)| *ack == PeerAck::Durable);
-        let durable = usize::from(self.is_own_durable) + peers.count();
-        if self.is_own_durable && durable >= needed {
-            QuorumStatus::Reached
-        } else {
-            QuorumStatus::Pending
-        }
     }
 }

@@ -11,7 +11,6 @@
 
 use super::changes::Changes;
 use troupe_base::clock::WallMs;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Item, SeenMarker};
 use troupe_store::Position;
 
@@ -19,8 +18,7 @@ use troupe_store::Position;
 /// the horizon `upto`, and the replica's own clock covers its whole context. The time of a dot is
 /// not used, because another replica's wall clock may be wrong.
 pub fn may_collect(item: &Item<'_>, changed: Position, upto: Position, clock: &Context) -> bool {
-    let is_known = item.is_known_to(clock) || is_on(Mutation::UnknownTombstoneDropped);
-    changed <= upto && item.is_tombstone() && is_known
+    changed <= upto && item.is_tombstone() && item.is_known_to(clock)
 }
 
 /// The position up to which tombstones may be collected.
@@ -61,16 +59,9 @@ impl CollectionHorizon {
     /// if this replica's pair is behind but other replicas issued the marker too: a replica that
     /// was away finds out only now about deletions that they reported long ago.
     pub(super) fn expires(&self, now: WallMs, marker: &SeenMarker, changes: &Changes) -> bool {
-        if is_on(Mutation::CollectedDeletionNotReported) {
-            return false;
-        }
-
         let newest = |marker: &SeenMarker| marker.positions().map(|pair| pair.1).max();
         let is_old = |time: u64| time.abs_diff(now.0) > self.delay_ms / 2;
-        let issued = marker
-            .issued()
-            .map(|time| time.0)
-            .filter(|_| !is_on(Mutation::MarkerAgedByItsPositions));
+        let issued = marker.issued().map(|time| time.0);
         let has_several_issuers = marker.positions().count() > 1;
         if has_several_issuers && issued.is_some_and(|time| !is_old(time)) {
             return false;

@@ -10,7 +10,6 @@
 //! would delete their values. So only a node without peers resumes an epoch.
 
 use serde::{Deserialize, Serialize};
-use troupe_base::mutation::{Mutation, is_on};
 
 /// A period during which a store provably lost nothing.
 ///
@@ -53,7 +52,6 @@ impl CloseEvidence {
     /// else `fresh`. The caller must remove the mark and the witness before it writes anything.
     pub fn epoch(&self, fresh: Epoch) -> Epoch {
         let is_proven = match (self.mark, self.witness, self.file) {
-            (Some(_), _, _) if is_on(Mutation::WitnessAlwaysTrue) => true,
             (Some(nonce), Some(witness), Some(file)) => witness == CloseWitness { nonce, file },
             (None, _, _) | (_, None, _) | (_, _, None) => false,
         };

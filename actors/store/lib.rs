@@ -53,7 +53,6 @@ use troupe_base::format::FormatVersion;
 use troupe_base::ids::{
     BucketId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey, WriterId,
 };
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Expiry, Item};
 
 /// A position in the order in which a shard's items changed on this node. It is local: it is
@@ -300,12 +299,6 @@ impl Write {
 /// growth.
 fn item_grows(old: &Item<'_>, new: &Item<'_>) -> bool {
     let deletes = new.is_tombstone() && !old.is_tombstone();
-    if is_on(Mutation::NewTombstoneTakesReserve) && new.is_tombstone() {
-        return false;
-    }
-    if is_on(Mutation::DeletionCountsAsGrowth) {
-        return true;
-    }
     old.is_empty() || (!deletes && new.encoded_bytes() > old.encoded_bytes())
 }
 

@@ -10,7 +10,6 @@ use std::ops::{Bound, ControlFlow};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, Partition, PartitionHash};
 use troupe_base::limits::EXPIRY_PROMPT_ITEM_BYTES_MAX;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Expiry, Item, Value};
 
 /// Names a row of the schedule.
@@ -131,7 +130,7 @@ pub(super) fn changes(old: &Item<'_>, new: &Item<'_>) -> Vec<ScheduleChange> {
     let new = rows_of(new);
     let removed = old
         .keys()
-        .filter(|at| !new.contains_key(at) && !is_on(Mutation::ScheduleRowKept))
+        .filter(|at| !new.contains_key(at))
         .map(|at| (*at, None));
     let put = new.iter().filter(|(at, delta)| old.get(at) != Some(delta));
     removed

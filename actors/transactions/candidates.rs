@@ -60,7 +60,7 @@ impl TakeCandidates {
 
     /// Adds the keys that the read has found, in the order of the range. If the range `has_more`,
     /// there is at least one.
-    pub fn add_read(&mut self, keys: &[SortKey], has_more: bool) {
+    pub(crate) fn add_read(&mut self, keys: &[SortKey], has_more: bool) {
         debug_assert!(
             !has_more || !keys.is_empty(),
             "a read goes on until it finds a key"
@@ -74,7 +74,7 @@ impl TakeCandidates {
         keys.iter().for_each(|key| self.add(key));
     }
 
-    /// Like [`TakeCandidates::add_read`], for a read of the leader's replica alone.
+    /// Like `TakeCandidates::add_read`, for a read of the leader's replica alone.
     pub fn add_local(&mut self, keys: &[SortKey], has_more: bool, omitted: u64) {
         self.omitted = Some(omitted);
         self.add_read(keys, has_more);
@@ -152,7 +152,6 @@ impl TakeCandidates {
 
     /// Notes that a transaction has left a value in an item.
     pub(super) fn add_written(&mut self, partition: PartitionHash, key: &SortKey, now: WallMs) {
-        mutation!(TakeMissesNewItems => return);
         if partition != self.partition || !self.kind.offers(key.as_str()) {
             return;
         }

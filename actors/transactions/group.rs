@@ -41,7 +41,7 @@ pub struct QueuedTransaction {
 }
 
 /// How many requests from the front of a queue form the next group. The first one always fits.
-pub fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usize {
+pub(crate) fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usize {
     let mut requests = 0;
     let mut items = 0;
     let mut taken = 0;
@@ -75,7 +75,7 @@ pub fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usi
 /// be of a complete replica. The proposals up to the time `finished` must have been finished before
 /// it was taken. A take is left without candidates if its range begins with values that it cannot
 /// take, or the group has no room for them.
-pub fn list_candidates(
+pub(crate) fn list_candidates(
     snapshot: &impl Snapshot,
     requests: &mut [QueuedTransaction],
     now: LeaderTime,
@@ -505,9 +505,7 @@ impl<'g> Evaluator<'g> {
     ) -> Option<RequestOutcome> {
         let group = self.group;
         let request = &group.requests[at];
-        let is_abandoned = group.abandoned.contains(&at);
-        mutation!(AbandonedRequestEvaluated => let is_abandoned = false);
-        if is_abandoned {
+        if group.abandoned.contains(&at) {
             return Some(Err(WriteError::Contended));
         }
 

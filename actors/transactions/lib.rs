@@ -47,7 +47,7 @@ pub use admission::AdmittedWrite;
 pub use apply::LeaderTime;
 pub use candidates::TakeCandidates;
 pub use early::{ForwardedCalls, Forwarder};
-pub use group::{QueuedTransaction, group_size, list_candidates};
+pub use group::QueuedTransaction;
 pub use route::Transactions;
 pub use shell::LeaderQueues;
 pub use shell::finder::LeaderFinder;

@@ -23,7 +23,6 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_control::layout::Skipped;
 use troupe_shard::{LossCount, ReplicaStatus, Transition};
 use troupe_store::ShardState;
@@ -117,12 +116,7 @@ impl CatchUp {
 
     pub(crate) fn layout_changed(&mut self, me: NodeId, view: &ShardView) -> Option<Transition> {
         let before = self.task;
-        let drops_early = is_on(Mutation::ShardDroppedBeforeTheVersionRetired);
-        let is_out = if drops_early {
-            view.last_run(me).is_none()
-        } else {
-            view.first_with(me).is_none()
-        };
+        let is_out = view.first_with(me).is_none();
 
         let caught_up = |version| view.caught_up_to(me, version);
         self.task = match before {

@@ -28,11 +28,8 @@ use super::replica::{FetchedStates, LocalReplica, Span};
 use copy::{Copying, rest};
 use diff::{Differences, Suspect, differing, local_merge, next_push};
 use std::collections::VecDeque;
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
 use troupe_base::limits::{ANTI_ENTROPY_KEYS_MAX, ANTI_ENTROPY_SPANS_MAX, SHARD_SEGMENTS};
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_shard::States;
 use troupe_store::StoreError;
 use troupe_store::outcomes::OutcomeSpan;
@@ -183,7 +180,6 @@ impl Round {
         match (input, phase) {
             (RoundInput::Answered(answer), phase) => {
                 if answer.writer().is_none_or(|writer| writer != self.theirs) {
-                    coverage::reach(Situation::PeerChangesWriterDuringRound);
                     return Ok(RoundOutput::Abort);
                 }
                 self.answered(answer, phase, replica)
@@ -241,7 +237,6 @@ impl Round {
             }
             (AntiEntropyResponse::Pushed(_), RoundPhase::Push) => self.page = ANTI_ENTROPY_KEYS_MAX,
             (AntiEntropyResponse::DiskFull(_), RoundPhase::Push) => {
-                coverage::reach(Situation::PushRefusedByFullReplica);
                 self.stop_pushing();
             }
             // The response is not one to the request of this phase.
@@ -272,11 +267,7 @@ impl Round {
         }
 
         for (segment, _) in differing {
-            let is_copied = self.copied.binary_search(&segment).is_ok();
-            coverage::reach_if(Situation::CopiedSegmentDiffers, || is_copied);
-            if !(is_copied && is_on(Mutation::CopyTakenForEqual)) {
-                self.spans.push_back(Span::segment(segment));
-            }
+            self.spans.push_back(Span::segment(segment));
         }
         None
     }
@@ -296,7 +287,6 @@ impl Round {
             self.phase = RoundPhase::Segments;
             AntiEntropyRequest::Segments(self.shard)
         } else {
-            coverage::reach(Situation::CopyContinues);
             self.copy(rest)
         };
         RoundOutput::Store {
@@ -338,7 +328,6 @@ impl Round {
         let keys: Vec<ItemKey> = suspects.iter().map(|suspect| suspect.key.clone()).collect();
         let own = replica.digests(self.shard, &keys)?;
         for ((suspect, theirs), own) in suspects.into_iter().zip(theirs).zip(own) {
-            coverage::reach_if(Situation::DifferenceGoneAtRecheck, || own == theirs);
             if own != theirs {
                 self.differing.push_back(Suspect { theirs, ..suspect });
             }

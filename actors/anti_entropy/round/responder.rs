@@ -10,11 +10,11 @@ use troupe_base::limits::{
     ANTI_ENTROPY_LIST_ROWS, ANTI_ENTROPY_LISTED_KEYS_MAX, ANTI_ENTROPY_SCAN_ROWS_MAX,
     ANTI_ENTROPY_STATES_BYTES_MAX,
 };
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_shard::States;
 use troupe_store::{ShardState, StoreError};
 
-/// Size limits of one response. The simulator lowers them so that every run reaches them.
+/// Size limits of one response. Tests lower them so that every run reaches them.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseLimits {
     /// The most items that are listed individually. A larger span is summarised in runs of this
@@ -127,11 +127,7 @@ fn page(
         ControlFlow::Continue(())
     })?;
 
-    let clock = if is_on(Mutation::StateSentStripped) {
-        troupe_causality::Context::empty()
-    } else {
-        clock
-    };
+    mutation!(StateSentStripped => let clock = troupe_causality::Context::empty());
     Ok(CopiedPage {
         states: States::new(clock, items),
         is_cut,
@@ -221,8 +217,6 @@ pub(super) fn states(
     limits: ResponseLimits,
 ) -> Result<FetchedStates, StoreError> {
     let mut states = replica.states(shard, keys, limits.states_bytes)?;
-    if is_on(Mutation::StateSentStripped) {
-        states.clock = troupe_causality::Context::empty();
-    }
+    mutation!(StateSentStripped => states.clock = troupe_causality::Context::empty());
     Ok(states)
 }

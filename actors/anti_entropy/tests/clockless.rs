@@ -1,6 +1,7 @@
 //! A replica that lost its clock with some of its rows.
 
-use crate::{LocalReplica, Span, StoredReplica};
+use crate::stored::StoredReplica;
+use crate::{LocalReplica, Span};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};

@@ -2,9 +2,10 @@
 
 use super::replica::{Disk, key, partitions, put, shard};
 use super::world::{World, limits};
+use crate::event::Event;
 use crate::{
-    AntiEntropyLimits, AntiEntropyRequest, AntiEntropyResponse, Event, LocalReplica, Rate,
-    ResponseLimits, Span, respond,
+    AntiEntropyLimits, AntiEntropyRequest, AntiEntropyResponse, LocalReplica, Rate, ResponseLimits,
+    Span, respond,
 };
 use std::sync::LazyLock;
 use troupe_base::ids::Partition;

@@ -2,7 +2,9 @@
 
 use super::replica::{Disk, Row, TestReplica, shard};
 use super::world::{DELAY_MS, World, id};
-use crate::{AntiEntropyCore, Event, ShardTask};
+use crate::ShardTask;
+use crate::core::AntiEntropyCore;
+use crate::event::Event;
 use troupe_causality::Context;
 use troupe_shard::{Completeness, Transition, may_collect};
 use troupe_store::{Position, ShardState};

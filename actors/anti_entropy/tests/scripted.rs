@@ -3,6 +3,8 @@
 
 use super::replica::{TestReplica, partitions, put, shard};
 use super::world::{id, limits};
+use crate::core::AntiEntropyCore;
+use crate::event::*;
 use crate::*;
 use serde_bytes::ByteBuf;
 use std::collections::VecDeque;

@@ -1,9 +1,10 @@
 //! Nodes with one shard each, lossy links, and disks that may lose data.
 
 use super::replica::{Disk, TestReplica, shard};
+use crate::core::AntiEntropyCore;
+use crate::event::{AntiEntropyView, AskId, Effect, Event, IncomingId, MergeId, MergeOutcome};
 use crate::{
-    AntiEntropyCore, AntiEntropyLimits, AntiEntropyRequest, AntiEntropyResponse, AntiEntropyView,
-    AskId, Effect, Event, IncomingId, MergeId, MergeOutcome, Rate, ResponseLimits, ShardView,
+    AntiEntropyLimits, AntiEntropyRequest, AntiEntropyResponse, Rate, ResponseLimits, ShardView,
     respond,
 };
 use rand::rngs::StdRng;

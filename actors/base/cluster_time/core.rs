@@ -12,7 +12,7 @@ use crate::limits::{
     CLOCK_CORRECTION_MS_MAX, CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS,
     PEER_CLOCK_DELAY_MS_MAX, PEER_CLOCK_SETBACK_MS, WALL_MS_MAX,
 };
-use crate::mutation::{Mutation, is_on};
+use crate::mutation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a node knows of the time: how late it is at the earliest, and at the latest. The times
@@ -296,11 +296,6 @@ impl ClockCore {
             }
         }
         let reported_ms = now.monotonic_ms;
-        let transit_ms = if is_on(Mutation::ClockTransitIgnored) {
-            0
-        } else {
-            transit_ms
-        };
         let clock = PeerClock {
             offset: reported,
             distrusted_ms,
@@ -379,26 +374,24 @@ impl ClockEstimate {
         };
 
         let time = |offset| time(offset, now);
-        let unless = |mutation, right: WallMs| {
-            if is_on(mutation) {
-                time(own.earliest())
-            } else {
-                right
-            }
-        };
         let deletes_upto = agreed.map_or(WallMs(0), |agreed| {
             time(agreed.min(own.earliest()).min(wall))
         });
+        let hides_upto = time(earliest);
+        mutation!(DeletedByOwnClock => let deletes_upto = time(own.earliest()));
+        mutation!(HiddenByOwnClock => let hides_upto = time(own.earliest()));
+        mutation!(TtlFromOwnClock => let latest = latest.map(|_| own.earliest()));
+
         ClusterTime {
-            deletes_upto: unless(Mutation::DeletedByOwnClock, deletes_upto),
+            deletes_upto,
             agreed: agreed.map_or(WallMs(0), time),
             for_dots: time(if agreed.is_some() {
                 earliest
             } else {
                 earliest.min(own.certain())
             }),
-            earliest: unless(Mutation::HiddenByOwnClock, time(earliest)),
-            latest: latest.map(|latest| unless(Mutation::TtlFromOwnClock, time(latest))),
+            earliest: hides_upto,
+            latest: latest.map(time),
             distrusted_ms: if is_ahead(median, trusted_median) {
                 median.abs_diff(trusted_median)
             } else {
@@ -428,7 +421,7 @@ impl ClockEstimate {
 
         // A leap of the wall clock may be a suspension, by which all that is known of the peers
         // lags.
-        let may_have_slept = is_ahead(wall, self.awake) && !is_on(Mutation::SuspensionIgnored);
+        let may_have_slept = is_ahead(wall, self.awake);
         // A clock that agrees with the others is more exact than their reports.
         let counts = may_have_slept || !is_ahead(own_latest, bound);
         let reached = if counts {

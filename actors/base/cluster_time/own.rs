@@ -8,7 +8,7 @@ use crate::limits::{
     CLOCK_CORRECTION_MS_MAX, CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS,
     CLOCK_START_GAP_MS_MAX, WALL_MS_MAX,
 };
-use crate::mutation::{Mutation, is_on};
+use crate::mutation;
 
 /// Both clocks of this node at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,7 +92,9 @@ impl OwnClock {
     pub(super) fn resumed(now: ClockReading, saved: SavedTime) -> OwnClock {
         let mut clock = OwnClock::trusted(now);
         let before = offset(saved.trusted, now);
-        if is_behind(clock.wall, before) && !is_on(Mutation::OldClockTrustedAtStart) {
+        let starts_behind = is_behind(clock.wall, before);
+        mutation!(OldClockTrustedAtStart => let starts_behind = false);
+        if starts_behind {
             clock.without_jump = before;
             clock.behind = Some(Behind {
                 mark: saved.trusted,
@@ -102,7 +104,7 @@ impl OwnClock {
         }
 
         // A jump stays in doubt, unless the clock was set back during the stop.
-        let has_jumped = saved.jump_ms > 0 && !is_on(Mutation::ClockJumpForgottenAtRestart);
+        let has_jumped = saved.jump_ms > 0;
         let without_jump = clock.wall.saturating_sub_unsigned(saved.jump_ms);
         if has_jumped && !is_ahead(before, without_jump) {
             clock.without_jump = without_jump;
@@ -115,7 +117,7 @@ impl OwnClock {
             CLOCK_START_GAP_MS_MAX
         };
         let is_long = clock.without_jump > before.saturating_add_unsigned(stop_ms_max);
-        clock.without_stop = (is_long && !is_on(Mutation::ClockTrustedAtStart)).then_some(before);
+        clock.without_stop = is_long.then_some(before);
         clock.doubt_ends_ms = now.monotonic_ms + CLOCK_DISTRUST_MS.saturating_sub(saved.doubted_ms);
         clock
     }
@@ -129,11 +131,9 @@ impl OwnClock {
         }
         self.wall = wall;
 
-        if let Some(behind) = &mut self.behind
-            && is_on(Mutation::ClockMarkAdvances)
-        {
+        mutation!(ClockMarkAdvances => if let Some(behind) = &mut self.behind {
             behind.mark = certain_before;
-        }
+        });
         if let Some(behind) = self.behind.filter(|behind| behind.since_start) {
             if now.wall < behind.mark {
                 return self;
@@ -159,7 +159,8 @@ impl OwnClock {
 
         // The clock has left a time that was never trusted: it was ahead at the start.
         let started_ahead = self.behind.is_none() && is_far_before(self.without_jump);
-        if started_ahead && !is_on(Mutation::WrongStartTimeKept) {
+        mutation!(WrongStartTimeKept => let started_ahead = false);
+        if started_ahead {
             self.without_jump = wall.max(self.proven());
         }
         if !is_jump(self.without_jump, wall) {
@@ -244,7 +245,8 @@ pub(super) fn offset(wall: WallMs, now: ClockReading) -> i64 {
 }
 
 fn is_jump(from: i64, to: i64) -> bool {
-    from.abs_diff(to) > CLOCK_JUMP_MS_MIN && !is_on(Mutation::ClockJumpTrusted)
+    mutation!(ClockJumpTrusted => return false);
+    from.abs_diff(to) > CLOCK_JUMP_MS_MIN
 }
 
 /// Whether `offset` is later than `other` by more than right clocks differ.

@@ -52,10 +52,8 @@ pub use proposer::{Proposer, ProposerPhase};
 use crate::limits::RESENT_BYTES_PER_TICK;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::ids::NodeId;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_store::ControlRows;
 
 /// One change of the control plane.
@@ -249,13 +247,12 @@ impl Acceptor {
 
     /// Whether all promises and accepted decrees for this number are known.
     pub fn knows_promises(&self, number: u64) -> bool {
+        mutation!(RecoveringAcceptorPromises => return true);
         self.forgotten_from.is_none_or(|from| number < from)
-            || is_on(Mutation::RecoveringAcceptorPromises)
     }
 
     /// Restores the state for one decree number from a finished recovery.
     pub fn restore(&mut self, recovered: RecoveredPromise) {
-        coverage::reach(Situation::AcceptorRecallsPromises);
         let RecoveredPromise {
             number,
             ballot,
@@ -287,11 +284,8 @@ impl Acceptor {
             };
         }
         self.promised = ballot;
-        let accepted = if is_on(Mutation::AcceptedDecreeNotReported) {
-            None
-        } else {
-            self.accepted.clone()
-        };
+        let accepted = self.accepted.clone();
+        mutation!(AcceptedDecreeNotReported => let accepted = None);
         DecreeMessage::Promise {
             number,
             ballot,
@@ -469,9 +463,7 @@ impl AcceptorRecovery {
 
     fn ask_above(&mut self) {
         self.ballot = Ballot::of_next_era(self.greatest, self.node);
-        if is_on(Mutation::RecoveryWithoutANewBallot) {
-            self.ballot = self.greatest;
-        }
+        mutation!(RecoveryWithoutANewBallot => self.ballot = self.greatest);
         self.answers.clear();
     }
 }

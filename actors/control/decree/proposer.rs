@@ -3,9 +3,8 @@ use crate::limits::{
     OUTBID_PAUSE_FACTOR, OUTBID_PAUSE_TICKS_MAX, RIVAL_QUIET_TICKS, RIVAL_WORK_TICKS_MAX,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::NodeId;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProposerPhase {
@@ -49,11 +48,7 @@ impl Proposer {
     /// Starts asking the voters for promises about a number. Each proposer of a node needs a
     /// different `attempt`, or a late reply to an earlier proposer would count for this one.
     pub fn new(node: NodeId, voters: BTreeSet<NodeId>, number: u64, attempt: u32) -> Proposer {
-        let attempt = if is_on(Mutation::BallotUsedAgain) {
-            0
-        } else {
-            attempt
-        };
+        mutation!(BallotUsedAgain => let attempt = 0);
         Proposer {
             node,
             number,
@@ -198,7 +193,6 @@ impl Proposer {
                 ballot,
                 promised,
             } if self.is_current(number, ballot) => {
-                coverage::reach(Situation::ProposerOutbid);
                 self.yield_to_rival();
                 // The first tick may have come at once.
                 let whole_ticks = self.age_ticks.saturating_sub(1);
@@ -256,9 +250,6 @@ impl Proposer {
             self.asked.extend(unasked);
             return self.try_above(0);
         }
-        coverage::reach_if(Situation::ProposerAdoptsEarlierDecree, || {
-            self.mine.as_deref() != Some(&decree)
-        });
         self.pause_ticks = decree.resend_pause_ticks();
         debug_assert!(
             self.voters(&decree).is_subset(&self.asked),
@@ -293,7 +284,9 @@ impl Proposer {
         };
         let voters = self.voters(&decree);
         let count = voters.intersection(&self.accepted_by).count();
-        if !self.is_quorum(&voters, count) && !is_on(Mutation::DecreeWithoutMajority) {
+        let is_chosen = self.is_quorum(&voters, count);
+        mutation!(DecreeWithoutMajority => let is_chosen = true);
+        if !is_chosen {
             return false;
         }
         self.chosen = Some(decree);

@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 use troupe_base::limits::{CONTROL_TEXT_BYTES_MAX, NODE_TAGS_MAX};
-use troupe_base::mutation::{Mutation, is_on};
 
 /// Over how many zones the replicas of a shard are spread.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -72,9 +71,6 @@ impl Consistency {
     /// miss acknowledged writes.
     pub fn repair_quorum(self, replicas: usize) -> usize {
         match self {
-            Consistency::Consistent if is_on(Mutation::RepairedOnAReadQuorum) => {
-                self.read_quorum(replicas)
-            }
             Consistency::Consistent => self.write_quorum(replicas),
             Consistency::Degraded | Consistency::Dangerous => 1,
         }

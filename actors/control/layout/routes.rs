@@ -5,11 +5,9 @@ use super::progress::{LayoutsInUse, NodeProgress, ProgressByNode, ShardSet, Skip
 use super::version::LayoutVersion;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 
 /// The replicas of a shard in one layout version, and how many of them reads and writes need.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -428,9 +426,6 @@ impl Layout {
     /// asks for it. Nodes with an outdated layout may still send writes for a moment, and refusing
     /// them is safe.
     pub fn may_drop(&self, node: NodeId, shard: ShardIndex) -> bool {
-        if is_on(Mutation::ShardDroppedBeforeTheVersionRetired) {
-            return self.is_assigned() && !self.replicas(shard).contains(&node);
-        }
         self.is_assigned() && !self.is_holder(node, shard)
     }
 
@@ -451,11 +446,7 @@ impl Layout {
         if newest <= 1 || !self.has_role(node) {
             return Tracker::default();
         }
-        let acked = if is_on(Mutation::LayoutAckBeforeOlderWritesEnded) {
-            newest
-        } else {
-            newest.min(in_use.newest)
-        };
+        let acked = newest.min(in_use.newest);
         let released = self.shared.live.reads_by().min(in_use.reads_by);
         debug_assert!(
             released <= newest && self.oldest_live() <= self.reads_by(),
@@ -572,11 +563,9 @@ struct LiveVersions {
 /// Whether replicas that already hold a shard in `older` must be compared before reads may use
 /// `newer`.
 fn compares_all(older: &LayoutVersion, newer: &LayoutVersion) -> bool {
-    let is_enabled = !is_on(Mutation::FewerReplicasReadWithoutComparing);
-    is_enabled
-        && newer
-            .parameters
-            .needs_more_of_each_replica(&older.parameters)
+    newer
+        .parameters
+        .needs_more_of_each_replica(&older.parameters)
 }
 
 impl LiveVersions {
@@ -602,7 +591,6 @@ impl LiveVersions {
                 retired <= live.read_by,
                 "the version that is read does not retire"
             );
-            coverage::reach_if(Situation::TwoVersionsRetireAtOnce, || retired > 1);
             live = LiveVersions::measure(live.versions[retired..].to_vec(), progress);
         }
     }
@@ -662,8 +650,8 @@ impl LiveVersions {
                     .get(node)
                     .is_some_and(|node| node.has_released(version))
             };
-            let all_released = readers.iter().all(has_released)
-                || is_on(Mutation::WritesLeaveAVersionBeforeItsReaders);
+            let all_released = readers.iter().all(has_released);
+            mutation!(WritesLeaveAVersionBeforeItsReaders => let all_released = true);
             is_acked && self.is_complete(*index) && all_released
         };
         (0..self.versions.len()).rfind(is_released).unwrap_or(0)
@@ -726,10 +714,7 @@ fn complete_shards(versions: &[ExpandedVersion], progress: &ProgressByNode) -> V
                         .flat_map(|older| older.replicas(*shard))
                         .all(is_given_up)
             };
-            is_unchanged
-                || (replicas.iter().all(is_synced) && loses_nothing_else())
-                || (is_on(Mutation::ReadsMovedBeforeEveryReplicaSynced)
-                    && replicas.iter().any(is_synced))
+            is_unchanged || (replicas.iter().all(is_synced) && loses_nothing_else())
         };
         let shards = ShardIndex::all().filter(is_complete).collect();
         complete.push(shards);

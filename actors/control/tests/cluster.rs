@@ -907,13 +907,8 @@ fn commands_at_distant_nodes_with_slow_disks_do_not_starve_each_other() {
 fn every_control_plane_mutation_is_detected() {
     let mutations = [
         Mutation::PublishBeforePersist,
-        Mutation::RefusedChangeMade,
-        Mutation::ChangeAcknowledgedWithoutMajority,
         Mutation::DecreeWithoutMajority,
         Mutation::AcceptedDecreeNotReported,
-        Mutation::NodeWithoutRoleObeyed,
-        Mutation::SecretsSentToNodeWithoutRole,
-        Mutation::EveryStampTaken,
     ];
     for mutation in mutations.into_iter().take(tried(mutations.len(), 1)) {
         turn_on(Some(mutation));

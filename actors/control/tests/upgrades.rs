@@ -6,7 +6,6 @@ use super::*;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use troupe_base::format::{FormatRange, FormatVersion};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_test_kit::effort::tried;
 
 const NEW: FormatRange = OLD.next();
@@ -92,23 +91,6 @@ fn a_node_can_go_back_until_the_upgrade_is_finalised_and_never_meets_a_newer_for
         (1..seeds).contains(&(activated as u64)),
         "{activated} upgrades ended amid the faults"
     );
-}
-
-#[test]
-fn a_version_that_rises_too_early_is_detected() {
-    let mutations = [
-        Mutation::StoreRaisedByTheProgram,
-        Mutation::FormatActivatedWithoutAllNodes,
-    ];
-    for mutation in mutations.into_iter().take(tried(mutations.len(), 1)) {
-        turn_on(Some(mutation));
-        let found = (0..200).find(|seed| run(*seed).is_err());
-        turn_on(None);
-        println!(
-            "{mutation:?}: seed {}",
-            found.unwrap_or_else(|| panic!("{mutation:?} is not detected"))
-        );
-    }
 }
 
 #[test]

@@ -12,7 +12,7 @@ use troupe_store::{Position, Snapshot, StoreError};
 
 /// The result of one step of a [`Sweep`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct SweepPage {
+pub(crate) struct SweepPage {
     /// The newest position of any tombstone.
     pub newest: Position,
     /// Rows to remove now.
@@ -32,7 +32,7 @@ pub struct SweepPage {
 /// Tells which of a shard's tombstones are old without trusting their positions, which stay ahead
 /// after a wrong clock.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct TombstoneAges {
+pub(crate) struct TombstoneAges {
     old_upto: Position,
     /// A position that the shard has reached, and the monotonic time at which it is old.
     aging: Option<(Position, Instant)>,
@@ -40,14 +40,14 @@ pub struct TombstoneAges {
 
 impl TombstoneAges {
     /// A sweep has found tombstones up to `newest`, so these are old at `old_at`.
-    pub fn note(&mut self, newest: Position, old_at: Instant) {
+    pub(crate) fn note(&mut self, newest: Position, old_at: Instant) {
         if newest > self.old_upto {
             self.aging.get_or_insert((newest, old_at));
         }
     }
 
     /// The position up to which tombstones are old at `now`.
-    pub fn old_upto(&mut self, now: Instant) -> Position {
+    pub(crate) fn old_upto(&mut self, now: Instant) -> Position {
         if let Some((position, _)) = self.aging.take_if(|(_, old_at)| *old_at <= now) {
             self.old_upto = position;
         }
@@ -57,7 +57,7 @@ impl TombstoneAges {
 
 /// A pass over one shard.
 #[derive(Clone, Debug)]
-pub struct Sweep {
+pub(crate) struct Sweep {
     shard: ShardIndex,
     /// Rows that changed up to this position are collected now; those up to `upto` in the next
     /// pass.
@@ -71,7 +71,7 @@ pub struct Sweep {
 
 impl Sweep {
     /// A pass over `shard` for tombstones that changed up to `upto`.
-    pub fn new(
+    pub(crate) fn new(
         shards: &impl StoredShards,
         shard: ShardIndex,
         upto: Position,
@@ -88,7 +88,10 @@ impl Sweep {
     }
 
     /// Scans the next [`TOMBSTONE_STEP_ROWS`] partition or item rows.
-    pub fn next_page(&mut self, shards: &impl StoredShards) -> Result<SweepPage, StoreError> {
+    pub(crate) fn next_page(
+        &mut self,
+        shards: &impl StoredShards,
+    ) -> Result<SweepPage, StoreError> {
         let totals = shards.store().digests().buckets();
         if !totals.has_tombstones(self.shard) {
             return Ok(SweepPage {

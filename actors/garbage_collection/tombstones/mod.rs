@@ -6,7 +6,7 @@
 
 mod core;
 
-pub use self::core::{Sweep, SweepPage, TombstoneAges};
+pub(crate) use self::core::{Sweep, TombstoneAges};
 
 use actix::ArbiterHandle;
 use std::time::Duration;

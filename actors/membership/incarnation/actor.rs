@@ -1,4 +1,4 @@
-//! The shell of [`IncarnationCore`]: the file, the timer, and messages to peers.
+//! The shell of `IncarnationCore`: the file, the timer, and messages to peers.
 
 use super::core::{Effect, Event, IncarnationCore};
 use super::message::Message;
@@ -331,7 +331,7 @@ impl IncarnationHandle {
         self.status.load().data.may_vote()
     }
 
-    /// The live layout versions changed: see [`Event::Replicas`].
+    /// The live layout versions changed: see `Event::Replicas`.
     pub async fn set_replicas(&self, replicas: BTreeSet<BTreeSet<NodeId>>) {
         // An error only means that the node is stopping.
         let _ = self.events.send(Event::Replicas(replicas)).await;

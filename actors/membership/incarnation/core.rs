@@ -2,19 +2,17 @@ use super::message::{CommitReport, IncarnationId, Message, QueryReply};
 use super::record::{DataLoss, DataState, IncarnationRecord, SavedState};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
     ANSWERS_AWAITED_TICKS, COMMIT_REPORT_QUIET_TICKS, COMMIT_REPORT_REPEATS, MEMBERS_MAX,
     PEER_COMMITS_SAVE_TICKS,
 };
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_transport::Environment;
 
 /// The inputs of [`IncarnationCore`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Event {
+pub(crate) enum Event {
     /// This node's shards or their replicas changed. Holds each distinct set of other replicas: an
     /// empty set for a shard that this node holds alone, and no sets if it holds no shards.
     Replicas(BTreeSet<BTreeSet<NodeId>>),
@@ -42,7 +40,7 @@ pub enum Event {
 
 /// What the shell must do, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// Send a message, which may be lost.
     Send { to: NodeId, message: Message },
     /// Durably replace the saved record, then report [`Event::Saved`]. At most one save is in
@@ -64,7 +62,7 @@ pub enum Effect {
 
 /// Detects whether this node has lost data.
 #[derive(Debug)]
-pub struct IncarnationCore {
+pub(crate) struct IncarnationCore {
     boot: u64,
     /// The seed of the next incarnation's id.
     fresh_id: u64,
@@ -103,7 +101,7 @@ impl IncarnationCore {
     /// The core for a node's `boot`-th start. `kept` is its saved record, and `fresh_id` is random.
     ///
     /// [`IncarnationCore::state`] must be made durable before anything is committed to the store.
-    pub fn new(
+    pub(crate) fn new(
         kept: Option<IncarnationRecord>,
         store: Environment,
         boot: u64,
@@ -150,12 +148,12 @@ impl IncarnationCore {
     }
 
     /// The record to save.
-    pub fn state(&self) -> &IncarnationRecord {
+    pub(crate) fn state(&self) -> &IncarnationRecord {
         &self.state
     }
 
     /// Whether this node's data is known to be intact.
-    pub fn data_state(&self) -> DataState {
+    pub(crate) fn data_state(&self) -> DataState {
         match &self.state.saved {
             SavedState::Verifying { .. } => DataState::Verifying,
             SavedState::Lost(loss) => DataState::Lost(*loss),
@@ -165,7 +163,7 @@ impl IncarnationCore {
 
     /// The peers that replied since this start. They have voided the acknowledgements of this
     /// node's earlier incarnations.
-    pub fn answered(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn answered(&self) -> impl Iterator<Item = NodeId> {
         self.answered.keys().copied()
     }
 
@@ -175,7 +173,7 @@ impl IncarnationCore {
     }
 
     /// Handles one event. `store` is this node's store with its newest durable commit.
-    pub fn step(&mut self, store: Environment, event: Event) -> Vec<Effect> {
+    pub(crate) fn step(&mut self, store: Environment, event: Event) -> Vec<Effect> {
         self.store = store;
         let mut effects = Vec::new();
         match event {
@@ -271,8 +269,7 @@ impl IncarnationCore {
         if let Some(heard) = self.state.heard.get_mut(&from)
             && heard.boot != report.boot
             && !starts.is_empty()
-            && (heard.is_continued_by(report, starts)
-                || is_on(Mutation::StartReplacesTheProofOfLoss))
+            && heard.is_continued_by(report, starts)
         {
             heard.clone_from(report);
             self.has_unsaved_reports = true;
@@ -287,8 +284,7 @@ impl IncarnationCore {
         if !self.reconnected.contains(&from) {
             self.boots.entry(from).or_insert(report.boot);
         }
-        let is_known = self.boots.get(&from) == Some(&report.boot)
-            || is_on(Mutation::NewIncarnationNotAnnounced);
+        let is_known = self.boots.get(&from) == Some(&report.boot);
         if is_known || !shares_shards {
             self.answer(from, effects);
         } else if self.voiding.insert(from, report.boot).is_none() {
@@ -389,7 +385,8 @@ impl IncarnationCore {
 
     fn become_intact(&mut self, effects: &mut Vec<Effect>) {
         self.state.saved = SavedState::Intact { store: self.store };
-        self.is_state_durable = is_on(Mutation::CommitsReportedBeforeDurable);
+        self.is_state_durable = false;
+        mutation!(CommitsReportedBeforeDurable => self.is_state_durable = true);
         effects.push(Effect::Publish(DataState::Intact));
         self.save(effects);
     }
@@ -412,9 +409,6 @@ impl IncarnationCore {
             }
             false => DataLoss::Copied,
         };
-        coverage::reach_if(Situation::PeerRevealsRollback, || {
-            matches!(loss, DataLoss::RolledBack { .. })
-        });
         self.next_incarnation(heard.incarnation.number);
         // The peers' reports may be as old as the disk.
         self.state.heard.clear();
@@ -524,13 +518,8 @@ impl IncarnationCore {
 /// The record at the next start. A node that was intact must verify its data again.
 fn resumed(kept: IncarnationRecord, store: Environment) -> IncarnationRecord {
     let saved = match kept.saved {
-        SavedState::Lost(_) if is_on(Mutation::LossForgottenByRestart) => SavedState::Verifying {
-            since: store,
-            is_new: false,
-        },
         SavedState::Lost(loss) => SavedState::Lost(loss),
-        SavedState::Verifying { since, is_new } if !is_on(Mutation::AskingSinceTheLastStart) => {
-            coverage::reach(Situation::RestartBeforeLossIsDecided);
+        SavedState::Verifying { since, is_new } => {
             // The store may have been rolled back or replaced since.
             let is_same = since.id == store.id;
             let sequence = if is_same {
@@ -543,10 +532,6 @@ fn resumed(kept: IncarnationRecord, store: Environment) -> IncarnationRecord {
                 is_new: is_new || !is_same,
             }
         }
-        SavedState::Verifying { .. } => SavedState::Verifying {
-            since: store,
-            is_new: false,
-        },
         SavedState::Intact { store: had } => SavedState::Verifying {
             since: store,
             is_new: had.id != store.id,

@@ -13,7 +13,6 @@
 
 use serde::{Deserialize, Serialize};
 use troupe_base::limits::STARTS_REMEMBERED_MAX;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_transport::Environment;
 
 /// A message between incarnation actors.
@@ -80,8 +79,7 @@ impl CommitReport {
             starts.len() == STARTS_REMEMBERED_MAX && starts.iter().all(|start| self.boot < *start);
         let has_run =
             self.incarnation != later.incarnation || is_forgotten || starts.contains(&self.boot);
-        (has_commits || is_on(Mutation::LaterCommitIgnored))
-            && (has_run || is_on(Mutation::RunOfACopyIgnored))
+        has_commits && has_run
     }
 
     /// Whether a node that sent this report has lost data, given that it has `incarnation` and

@@ -34,6 +34,5 @@ mod record;
 mod tests;
 
 pub use actor::{IncarnationHandle, IncarnationStatus, LocalShards};
-pub use core::{Effect, Event, IncarnationCore};
 pub use message::{CommitReport, IncarnationId, Message, QueryReply};
 pub use record::{DataLoss, DataState, IncarnationRecord, RecordError, SavedState};

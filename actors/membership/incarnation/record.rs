@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::STARTS_REMEMBERED_MAX;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_transport::Environment;
 
 const MAGIC: &[u8; 4] = b"TRPI";
@@ -147,10 +146,7 @@ impl DataState {
     pub fn may_vote(self) -> bool {
         match self {
             DataState::Intact => true,
-            DataState::Verifying => is_on(Mutation::UndecidedNodeVotes),
-            DataState::Lost(_) => {
-                is_on(Mutation::LostNodeVotes) || is_on(Mutation::RecoveringReplicaVotes)
-            }
+            DataState::Verifying | DataState::Lost(_) => false,
         }
     }
 }

@@ -12,7 +12,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_shard::{LogId, LogPage, LogPosition};
 
 /// Identifies a watcher in its [`WatchTable`].
@@ -227,19 +226,17 @@ impl WatchTable {
         let restores = self.sources.values().map(|source| source.restored_at_ms);
         watcher.restored_at_ms = restores.fold(watcher.restored_at_ms, u64::max);
         if is_lost || !covers(&|_, head| watcher.cursors.contains_key(&head.log)) {
-            let is_silent = is_on(Mutation::NewLogsTakenForOld) && !watcher.cursors.is_empty();
             watcher.cursors = heads
                 .values()
                 .map(|head| (head.log, Cursor::at(head.offset)))
                 .collect();
             watcher.joining = BTreeMap::new();
             watcher.is_caught_up = false;
-            let reset = if is_lost {
+            return if is_lost {
                 WatchPlan::Lost
             } else {
                 WatchPlan::Reset
             };
-            return if is_silent { self.plan(id) } else { reset };
         }
         watcher.forget_ended(&known, self.sources.len() - heads.len());
         watcher.admit(&known, &heads);
@@ -364,11 +361,7 @@ impl Watcher {
     /// Forgets logs that have ended. Each of the `unreachable` nodes may have one that this node
     /// does not know, and that the client needs when it resumes elsewhere.
     fn forget_ended(&mut self, known: &BTreeMap<LogId, LogPosition>, unreachable: usize) {
-        let mut unknown = 0..if is_on(Mutation::UnreachableLogForgotten) {
-            0
-        } else {
-            unreachable
-        };
+        let mut unknown = 0..unreachable;
         self.cursors
             .retain(|log, _| known.contains_key(log) || unknown.next().is_some());
         self.joining.retain(|log, _| known.contains_key(log));

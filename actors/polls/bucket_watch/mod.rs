@@ -17,7 +17,7 @@ use troupe_base::ids::{BucketId, NodeId, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{
     CHANGE_BYTES_FIXED, CHANGE_LOG_LINGER_S, CHANGE_PAGE_BYTES_MAX, WATCH_CHECK_MS,
 };
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_quorum::ReadError;
 use troupe_quorum::index::read_sets;
 use troupe_quorum::message::{Message, WireWatched, decode};
@@ -237,7 +237,8 @@ impl BucketWatch {
     ) -> bool {
         let shared = &self.watched.shared;
         let layout = shared.router.layout();
-        if shared.router.is_sole(&layout, shard) || is_on(Mutation::LogPassedWithoutItsReplica) {
+        mutation!(LogPassedWithoutItsReplica => return true);
+        if shared.router.is_sole(&layout, shard) {
             return true;
         }
         let replicas = &layout.read_set(shard).nodes;

@@ -15,7 +15,7 @@ use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
 use troupe_base::limits::{
     CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_INDEX_BYTES_MAX, WATCH_PARTITIONS_AHEAD,
 };
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::SeenMarker;
 use troupe_quorum::ReadError;
 use troupe_quorum::index::{IndexEntry, IndexPages};
@@ -132,15 +132,14 @@ impl BucketFeed {
                 ..BucketListing::default()
             }
         };
+        mutation!(ListingNotResumed => let listed_upto = None);
         BucketFeed {
             watch: buckets.watch(&router, bucket, prefix.clone(), &logs, restored_at_ms),
             router,
             bucket,
             prefix,
             changed: None,
-            listing: listed_upto
-                .filter(|_| !is_on(Mutation::ListingNotResumed))
-                .map(listing),
+            listing: listed_upto.map(listing),
             is_listings_turn: false,
             owes_ready: true,
             is_new: logs.is_empty(),
@@ -195,10 +194,10 @@ impl BucketFeed {
                         keys,
                         reading: VecDeque::new(),
                     });
-                    if is_on(Mutation::PositionSentBeforeItsItems) {
+                    mutation!(PositionSentBeforeItsItems => {
                         self.watch.delivered();
                         self.emit_position(emit);
-                    }
+                    });
                 }
                 WatchStep::Idle if self.listing.is_some() => self.is_listings_turn = true,
                 WatchStep::Idle => {

@@ -25,7 +25,7 @@ use troupe_base::change_signal::ChangeListener;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, Partition, PartitionHash, SortKey};
 use troupe_base::limits::{PAGE_BYTES_MAX, WATCH_MARKER_RENEWAL_S, WATCH_PARTITIONS_AHEAD};
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::{Item, SeenMarker};
 use troupe_quorum::ReadError;
 use troupe_quorum::router::Router;
@@ -180,15 +180,20 @@ impl PartitionsFeed {
         partitions: impl IntoIterator<Item = (Partition, PartitionPosition)>,
         prunes: bool,
     ) -> PartitionsFeed {
-        let watched = |(partition, position): (Partition, PartitionPosition)| WatchedPartition {
-            is_due: position.stage == Stage::Unknown
-                || !is_on(Mutation::ReadyBeforeTheResumedPartitions),
-            partition,
-            position,
-            is_reset: false,
-            subscribed: None,
-            readers: Vec::new(),
-            reading: None,
+        let watched = |(partition, position): (Partition, PartitionPosition)| {
+            let mut watched = WatchedPartition {
+                is_due: true,
+                partition,
+                position,
+                is_reset: false,
+                subscribed: None,
+                readers: Vec::new(),
+                reading: None,
+            };
+            mutation!(ReadyBeforeTheResumedPartitions => {
+                watched.is_due = watched.position.stage == Stage::Unknown;
+            });
+            watched
         };
         let mut partitions: Vec<WatchedPartition> = partitions.into_iter().map(watched).collect();
         // What was interrupted goes first, so that the position does not gather a sort key for each
@@ -247,11 +252,10 @@ impl PartitionsFeed {
         let mut on_change = |change: RangeChange<'_>| match change {
             RangeChange::Marker(next) => {
                 *marker = next.issued_at(*began);
-                if let Some((first, _)) = &self.partitions[at].position.unfinished
-                    && !is_on(Mutation::ContinuedReadCoversItsBeginning)
-                {
+                if let Some((first, _)) = &self.partitions[at].position.unfinished {
                     *marker = first.meet(marker);
                 }
+                mutation!(ContinuedReadCoversItsBeginning => *marker = next.issued_at(*began));
             }
             RangeChange::Item(_, item) if is_listing && item.is_tombstone() => {}
             RangeChange::Item(sort_key, item) => self.emit_item(at, marker, sort_key, item, emit),
@@ -483,9 +487,10 @@ impl Feed for PartitionsFeed {
         self.partitions
             .iter_mut()
             .for_each(|watched| watched.reading = None);
+        mutation!(QuietMarkerNotRenewed => return self.signalled().await);
         tokio::select! {
             biased;
-            () = sleep_until(self.renews_at), if !is_on(Mutation::QuietMarkerNotRenewed) => {
+            () = sleep_until(self.renews_at) => {
                 self.partitions.iter_mut().for_each(|watched| watched.is_due = true);
                 self.renews_at = next_renewal(&self.router);
                 self.owes_position = true;

@@ -6,9 +6,6 @@
 //! reaches other replicas than the subscribed ones, the poll adds subscriptions: see
 //! [`troupe_quorum::subscription::core`].
 
-use troupe_base::coverage::{self, Situation};
-use troupe_base::mutation::{Mutation, is_on};
-
 /// What the shell reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
@@ -50,7 +47,6 @@ pub struct PollCore {
     /// A commit was signalled during the read, which may have missed it.
     is_signalled: bool,
     is_out_of_time: bool,
-    is_subscribed: bool,
     /// A subscription was lost during the read.
     is_lost: bool,
 }
@@ -62,36 +58,19 @@ impl PollCore {
             is_busy: true,
             is_signalled: false,
             is_out_of_time: false,
-            is_subscribed: false,
             is_lost: false,
         };
-        (
-            poll,
-            if is_on(Mutation::SubscribeAfterRead) {
-                Effect::Read
-            } else {
-                Effect::Subscribe
-            },
-        )
+        (poll, Effect::Subscribe)
     }
 
     /// Handles one event. Returns `None` if the running effect has to finish first.
     pub fn step(&mut self, event: Event) -> Option<Effect> {
         match event {
             Event::Subscribed => {
-                let was_subscribed = std::mem::replace(&mut self.is_subscribed, true);
                 self.is_lost = false;
-                let reads = match was_subscribed {
-                    false => !is_on(Mutation::SubscribeAfterRead),
-                    true => !is_on(Mutation::LostReplicaNotReadAgain),
-                };
-                Some(if reads { self.read() } else { self.wait() })
+                Some(self.read())
             }
             Event::ReadDone { has_changes: true } => Some(Effect::AnswerChanges),
-            // Only under the mutation that reads before it subscribes.
-            Event::ReadDone { has_changes: false } if !self.is_subscribed => {
-                Some(Effect::Subscribe)
-            }
             Event::ReadDone { has_changes: false } if self.is_out_of_time => {
                 Some(Effect::AnswerNotModified)
             }
@@ -99,8 +78,7 @@ impl PollCore {
             Event::ReadDone { has_changes: false } if self.is_signalled => Some(self.read()),
             Event::ReadDone { has_changes: false } => Some(self.wait()),
             Event::Signalled => {
-                coverage::reach_if(Situation::SignalDuringPollRead, || self.is_busy);
-                self.is_signalled = !is_on(Mutation::SignalDuringReadIgnored);
+                self.is_signalled = true;
                 self.read_if_waiting()
             }
             Event::Lost if self.is_busy => {
@@ -124,10 +102,7 @@ impl PollCore {
     }
 
     fn wait(&mut self) -> Effect {
-        debug_assert!(
-            self.is_subscribed && !self.is_lost,
-            "nothing would wake the poll"
-        );
+        debug_assert!(!self.is_lost, "nothing would wake the poll");
         self.is_busy = false;
         Effect::Wait
     }

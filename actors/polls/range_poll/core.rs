@@ -26,7 +26,7 @@ use super::marker::{
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex, SortKey, WriterId};
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::{Context, Item, SeenMarker};
 use troupe_control::layout::{Layout, ReplicaSet};
 use troupe_quorum::page::items::ItemEntry;
@@ -35,11 +35,11 @@ use troupe_quorum::page::{ChangedKeys, Selection};
 use troupe_store::range::KeyRange;
 
 /// States that one replica is to merge.
-pub type ReplicaRepair = (NodeId, Vec<(SortKey, Item<'static>)>);
+pub(crate) type ReplicaRepair = (NodeId, Vec<(SortKey, Item<'static>)>);
 
 /// What the shell must do, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// Ask each replica which keys of the selection changed since the given pairs; without pairs,
     /// for all keys. Then report [`Event::Listed`].
     List(Selection, Vec<(NodeId, Vec<(WriterId, u64)>)>),
@@ -63,7 +63,7 @@ pub enum Effect {
 
 /// What the shell reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Event {
+pub(crate) enum Event {
     /// The answers to [`Effect::List`], in its order; `None` for a replica that did not answer.
     Listed(Vec<Option<ChangedKeys>>),
     /// The items, or the replica that failed.
@@ -74,7 +74,7 @@ pub enum Event {
 
 /// The merged items of the replicas that were read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ItemsRead {
+pub(crate) struct ItemsRead {
     /// The items that have siblings.
     pub items: Vec<ItemEntry<'static>>,
     /// The last key that all replicas scanned; `None` if they scanned all keys.
@@ -88,7 +88,7 @@ pub struct ItemsRead {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ChangedPage {
+pub(crate) struct ChangedPage {
     /// The items that the client has not seen, tombstones included, ascending by key.
     pub items: Vec<ItemEntry<'static>>,
     pub is_last: bool,
@@ -96,14 +96,14 @@ pub struct ChangedPage {
 
 /// The replicas that a read of changes is about.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PollQuorums {
+pub(crate) struct PollQuorums {
     pub read: ReplicaSet,
     /// The sets of the other live layout versions, which must also hold what is emitted.
     pub others: Vec<ReplicaSet>,
 }
 
 impl PollQuorums {
-    pub fn of(layout: &Layout, shard: ShardIndex) -> PollQuorums {
+    pub(crate) fn of(layout: &Layout, shard: ShardIndex) -> PollQuorums {
         PollQuorums {
             read: layout.read_set(shard).clone(),
             others: layout.other_sets(shard),
@@ -138,7 +138,7 @@ enum Phase {
 
 /// A read of what changed in a range.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ChangesRead {
+pub(crate) struct ChangesRead {
     seen: SeenMarker,
     rest: KeyRange,
     replicas: Vec<ReplicaChanges>,
@@ -151,7 +151,7 @@ pub struct ChangesRead {
 impl ChangesRead {
     /// A read of `range` for a client with the marker `seen`. `replicas` are at least a read
     /// quorum.
-    pub fn new(
+    pub(crate) fn new(
         range: KeyRange,
         seen: SeenMarker,
         replicas: Vec<ReplicaChanges>,
@@ -169,7 +169,7 @@ impl ChangesRead {
     }
 
     /// The client's next marker. It is final once the first page is emitted.
-    pub fn marker(&self) -> SeenMarker {
+    pub(crate) fn marker(&self) -> SeenMarker {
         // A replica that is new to the client may return an older state than a silent replica's
         // pair covers.
         let is_settled = self.reader_count() >= self.quorums.read.write_quorum
@@ -184,13 +184,13 @@ impl ChangesRead {
 
     /// The replicas that have taken part in every page so far, or have joined by
     /// [`ChangesRead::move_to`].
-    pub fn readers(&self) -> Vec<NodeId> {
+    pub(crate) fn readers(&self) -> Vec<NodeId> {
         self.replicas.iter().map(|replica| replica.node).collect()
     }
 
     /// Switches to the current layout between two pages. Newly read replicas return the whole rest
     /// of the range, and get no pair in the marker.
-    pub fn move_to(&mut self, quorums: PollQuorums) {
+    pub(crate) fn move_to(&mut self, quorums: PollQuorums) {
         if quorums.read != self.quorums.read {
             for &node in quorums.read.nodes.iter() {
                 if self.replicas.iter().all(|replica| replica.node != node) {
@@ -205,7 +205,7 @@ impl ChangesRead {
         self.quorums = quorums;
     }
 
-    pub fn next_page(&mut self) -> Vec<Effect> {
+    pub(crate) fn next_page(&mut self) -> Vec<Effect> {
         if self.rest.is_void() {
             self.is_begun = true;
             return vec![Effect::Emit(ChangedPage {
@@ -231,23 +231,22 @@ impl ChangesRead {
 
     /// Whether the page no longer waits for other repairs than those that the replicas in `stored`
     /// have merged.
-    pub fn is_repaired(&self, stored: &BTreeSet<NodeId>) -> bool {
+    pub(crate) fn is_repaired(&self, stored: &BTreeSet<NodeId>) -> bool {
         let Phase::Storing { holders, .. } = &self.phase else {
             return true;
         };
         holders
             .iter()
             .all(|held| self.is_safe(&held.union(stored).copied().collect()))
-            && !is_on(Mutation::RepairAwaitedAtEveryReplica)
     }
 
     /// The replicas that were not read, and may store the page in place of one whose repair is slow
     /// or fails. There are none if fewer than a write quorum were read: the marker then promises
     /// that exactly those hold the page.
-    pub fn stand_ins(&self) -> Vec<NodeId> {
+    pub(crate) fn stand_ins(&self) -> Vec<NodeId> {
         let set = &self.quorums.read;
         let targets = self.repair_targets();
-        if self.reader_count() < set.repair_quorum || is_on(Mutation::RepairWithoutAStandIn) {
+        if self.reader_count() < set.repair_quorum {
             return Vec::new();
         }
         set.nodes
@@ -258,7 +257,7 @@ impl ChangesRead {
     }
 
     /// Handles one event. Late events have no effect.
-    pub fn step(&mut self, event: Event) -> Vec<Effect> {
+    pub(crate) fn step(&mut self, event: Event) -> Vec<Effect> {
         match (std::mem::replace(&mut self.phase, Phase::Idle), event) {
             (Phase::Listing, Event::Listed(answers)) => self.listed(answers),
             (Phase::Reading { .. }, Event::Read(Err(node))) => self.lost(node),
@@ -268,7 +267,8 @@ impl ChangesRead {
                     return self.read(keys, lists, upto);
                 }
                 read.upto = read.upto.or(upto);
-                let may_expire = !self.seen.is_lasting() || is_on(Mutation::LastingMarkerExpires);
+                let may_expire = !self.seen.is_lasting();
+                mutation!(LastingMarkerExpires => let may_expire = true);
                 if self.has_missed(&read, &lists) && may_expire {
                     return vec![Effect::Expired];
                 }
@@ -371,14 +371,11 @@ impl ChangesRead {
         debug_assert!(keys.is_sorted() && lists.len() == self.replicas.len());
         let (first, others) = self.replicas.split_at(1);
         let others = others.iter().filter(|replica| !has_hashes(replica, &keys));
-        let mut nodes: Vec<NodeId> = first
+        let nodes: Vec<NodeId> = first
             .iter()
             .chain(others)
             .map(|replica| replica.node)
             .collect();
-        if is_on(Mutation::MarkerOfReplicasNotRead) {
-            nodes.truncate(self.quorums.read.read_quorum);
-        }
         self.phase = Phase::Reading {
             keys: keys.clone(),
             lists,
@@ -465,10 +462,7 @@ impl ChangesRead {
         let mut unsafe_keys = BTreeSet::new();
         let mut now: BTreeMap<NodeId, Vec<(SortKey, Item<'static>)>> = BTreeMap::new();
         let mut later = now.clone();
-        for row in unseen
-            .iter()
-            .filter(|_| !is_on(Mutation::ChangesReturnedBeforeTheRepair))
-        {
+        for row in &unseen {
             let held = holders(row);
             if !self.is_safe(&held) {
                 add(

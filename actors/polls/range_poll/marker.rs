@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, SortKey, WriterId};
 use troupe_base::limits::PAGE_ITEMS_MAX;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::SeenMarker;
 use troupe_control::layout::ReplicaSet;
 use troupe_quorum::page::ChangedKeys;
@@ -17,7 +16,7 @@ use troupe_shard::{Changes, PollError, Since};
 
 /// Where a replica's changes since a marker are.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum RowsSince {
+pub(crate) enum RowsSince {
     /// The replica does not recognise the marker.
     Everything,
     /// Exactly these keys changed.
@@ -28,7 +27,7 @@ pub enum RowsSince {
 
 /// One replica's report of its changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReplicaChanges {
+pub(crate) struct ReplicaChanges {
     pub node: NodeId,
     /// Its pair of the next marker.
     pub reach: Option<(WriterId, u64)>,
@@ -41,7 +40,7 @@ pub struct ReplicaChanges {
 
 impl ReplicaChanges {
     /// Converts the report of the local shard.
-    pub fn of(node: NodeId, changes: Changes) -> ReplicaChanges {
+    pub(crate) fn of(node: NodeId, changes: Changes) -> ReplicaChanges {
         let since = match changes.since {
             Since::Everything => RowsSince::Everything,
             Since::Recent(keys) => {
@@ -69,7 +68,7 @@ impl ReplicaChanges {
 
     /// Adds the hashes of the first keys that changed.
     #[must_use]
-    pub fn with_hashes(mut self, hashes: impl IntoIterator<Item = u64>) -> ReplicaChanges {
+    pub(crate) fn with_hashes(mut self, hashes: impl IntoIterator<Item = u64>) -> ReplicaChanges {
         if let RowsSince::Recent(keys) = &self.since {
             self.hashes = keys.iter().cloned().zip(hashes).collect();
         }
@@ -78,7 +77,7 @@ impl ReplicaChanges {
 }
 
 /// A replica's report, or why it refuses the marker.
-pub type Report = (NodeId, Result<ReplicaChanges, PollError>);
+pub(crate) type Report = (NodeId, Result<ReplicaChanges, PollError>);
 
 /// The replicas' changes, if the marker can be served. A restored replica has cost the client
 /// nothing if the others that answered meet every write quorum. It is then read like one that does
@@ -86,7 +85,10 @@ pub type Report = (NodeId, Result<ReplicaChanges, PollError>);
 ///
 /// # Errors
 /// [`PollError::MarkerLost`] outranks any other.
-pub fn judge(reports: Vec<Report>, set: &ReplicaSet) -> Result<Vec<ReplicaChanges>, PollError> {
+pub(crate) fn judge(
+    reports: Vec<Report>,
+    set: &ReplicaSet,
+) -> Result<Vec<ReplicaChanges>, PollError> {
     let intact = reports.iter().filter(|report| !is_lost(report)).count();
     if intact < reports.len() && intact + set.write_quorum <= set.nodes.len() {
         return Err(PollError::MarkerLost);
@@ -104,7 +106,7 @@ pub(super) fn is_lost(report: &Report) -> bool {
 
 /// The keys that changed at any replica, and the key up to which that list is complete (`None`: to
 /// the end).
-pub fn changed_anywhere(lists: &[ChangedKeys]) -> (Vec<SortKey>, Option<String>) {
+pub(crate) fn changed_anywhere(lists: &[ChangedKeys]) -> (Vec<SortKey>, Option<String>) {
     let mut upto = lists
         .iter()
         .filter_map(|list| list.upto.as_ref())
@@ -124,7 +126,7 @@ pub fn changed_anywhere(lists: &[ChangedKeys]) -> (Vec<SortKey>, Option<String>)
 
 /// What one replica returned about the items that are read.
 #[derive(Clone, Copy, Debug)]
-pub struct ReplicaEvidence<'w> {
+pub(crate) struct ReplicaEvidence<'w> {
     /// Whether it recognises the marker.
     pub knows_marker: bool,
     /// What changed there.
@@ -134,18 +136,17 @@ pub struct ReplicaEvidence<'w> {
 }
 
 /// Whether the client has not seen the merged state of an item.
-pub fn is_unseen(key: &str, merged_hash: u64, witnesses: &[ReplicaEvidence<'_>]) -> bool {
+pub(crate) fn is_unseen(key: &str, merged_hash: u64, witnesses: &[ReplicaEvidence<'_>]) -> bool {
     let was_seen = |witness: &ReplicaEvidence<'_>| {
-        let knows_marker = witness.knows_marker || is_on(Mutation::MarkerOfAnotherReplica);
-        let is_unchanged = !witness.changed.keys.contains(key) || !witness.knows_marker;
-        knows_marker && is_unchanged && witness.hashes.get(key) == Some(&merged_hash)
+        let is_unchanged = !witness.changed.keys.contains(key);
+        witness.knows_marker && is_unchanged && witness.hashes.get(key) == Some(&merged_hash)
     };
     !witnesses.iter().any(was_seen)
 }
 
 /// The next marker: the positions of the replicas that answered, plus as many of the client's other
 /// pairs as there are silent replicas.
-pub fn next_marker(
+pub(crate) fn next_marker(
     seen: &SeenMarker,
     replicas: &[ReplicaChanges],
     replica_count: usize,

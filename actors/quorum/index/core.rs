@@ -10,7 +10,6 @@ use crate::page::merge::order;
 use crate::page::partitions::{CountedPartition, PartitionsPage};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use troupe_base::ids::{BucketId, NodeId, PartitionHash, PartitionKey, ShardIndex};
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 
@@ -200,7 +199,7 @@ impl IndexRead {
         };
 
         let agrees = |row: &Option<&CountedPartition>| row.is_some_and(|row| *row == first);
-        if rows.iter().all(agrees) || is_on(Mutation::IndexFromOneReplica) {
+        if rows.iter().all(agrees) {
             self.pass(&key);
             self.emit(key, first.counters, Some(first.digest))
         } else {

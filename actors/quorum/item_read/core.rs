@@ -30,10 +30,8 @@
 
 use crate::page::merge::filled;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::ids::NodeId;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::{Context, Item};
 use troupe_control::layout::ReplicaSet;
 
@@ -125,21 +123,17 @@ impl ItemRead {
         set: &ReplicaSet,
         others: Vec<ReplicaSet>,
     ) -> (ItemRead, Vec<Effect>) {
-        let is_one_enough = is_on(Mutation::ItemFromOneReplica);
         let mut read = ItemRead {
-            needed: if is_one_enough { 1 } else { set.read_quorum },
-            wanted: if is_one_enough { 1 } else { set.repair_quorum },
-            others: if is_on(Mutation::ReturnedBeforeTheNextVersionHoldsIt) {
-                Vec::new()
-            } else {
-                others
-            },
+            needed: set.read_quorum,
+            wanted: set.repair_quorum,
+            others,
             candidates: candidates.into(),
             replicas: BTreeMap::new(),
             is_hedged: false,
             answer_hash: None,
             repairing: None,
         };
+        mutation!(ItemFromOneReplica => (read.needed, read.wanted) = (1, 1));
 
         let mut effects = Vec::new();
         read.fill_up(&mut effects);
@@ -191,7 +185,7 @@ impl ItemRead {
     }
 
     /// After [`Effect::Answer`]: whether the replica returned the very state that is the answer.
-    pub fn is_answer_of(&self, node: NodeId) -> bool {
+    pub(crate) fn is_answer_of(&self, node: NodeId) -> bool {
         self.answer_hash.is_some()
             && self.replicas.get(&node).and_then(Known::hash) == self.answer_hash
     }
@@ -204,7 +198,7 @@ impl ItemRead {
                 if *is_durable {
                     repairing.holders.insert(*node);
                 }
-                if self.is_safe(&repairing.holders) || is_on(Mutation::AnsweredWithoutTheRepair) {
+                if self.is_safe(&repairing.holders) {
                     return vec![Effect::Answer(repairing.merged)];
                 }
                 repairing.awaited.is_empty()
@@ -226,9 +220,6 @@ impl ItemRead {
         // No repair is outstanding and no replica can stand in, so a read quorum of holders has to
         // do.
         if repairing.awaited.is_empty() {
-            coverage::reach_if(Situation::ReadFailsAfterRepair, || {
-                !self.is_readable(&repairing.holders)
-            });
             let is_returned = self.is_readable(&repairing.holders);
             return vec![if is_returned {
                 Effect::Answer(repairing.merged)
@@ -257,7 +248,6 @@ impl ItemRead {
             .copied()
             .or_else(|| self.candidates.pop_front())?;
         self.replicas.entry(node).or_insert(Known::Asked);
-        coverage::reach(Situation::ReadRepairUsesAnotherReplica);
         repairing.asked.insert(node);
         repairing.awaited.insert(node);
         Some(node)
@@ -346,9 +336,6 @@ impl ItemRead {
         if !behind.is_empty() {
             effects.push(Effect::RepairLater(behind, merged.clone()));
         }
-        coverage::reach_if(Situation::ReadAnsweredBelowWriteQuorum, || {
-            self.holding(&holders) < self.wanted
-        });
         effects.push(Effect::Answer(merged));
     }
 

@@ -4,7 +4,7 @@
 use super::{PageBudget, ResultLimit, Selection, weight};
 use std::borrow::Cow;
 use troupe_base::cluster_time::ClusterTime;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::Item;
 use troupe_shard::Unseen;
 
@@ -156,10 +156,7 @@ impl ItemsReader {
     /// might. Returns whether it does. The caller then reads the same keys again, so that all items
     /// come from one snapshot.
     pub(crate) fn widen(&mut self, page: &SourcePage<'_>, items_max: usize) -> bool {
-        if page.upto.is_none()
-            || self.items_wanted >= items_max
-            || is_on(Mutation::ShortPageContinued)
-        {
+        if page.upto.is_none() || self.items_wanted >= items_max {
             return false;
         }
 
@@ -193,12 +190,11 @@ impl ItemsReader {
             .for_each(|(key, item)| budget.take_item(key, item));
 
         for (key, mut item) in page.items {
-            if !is_on(Mutation::ExpiredValueListed) {
-                item.expire(self.now);
-            }
+            let now = self.now;
+            mutation!(ExpiredValueListed => let now = ClusterTime::default());
+            item.expire(now);
             let is_emitted = self.filter.admits(&item);
-            let counts = is_emitted || is_on(Mutation::LimitBeforeFilter);
-            if counts && !self.limit.admits() {
+            if is_emitted && !self.limit.admits() {
                 return ReadProgress::Limit(key.into_owned());
             }
             if is_emitted {

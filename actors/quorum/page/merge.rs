@@ -5,9 +5,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
-use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::SortKey;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Item};
 
 /// One replica's page, and the shard clock that its items were stripped by.
@@ -82,13 +80,7 @@ pub fn differences(
 ) -> PageDifferences {
     let ends = others.iter().filter_map(|other| other.upto.as_deref());
     let ends = ends.chain(states.upto.as_deref());
-    let upto = ends.min_by(|a, b| {
-        order(
-            a,
-            b,
-            is_descending != is_on(Mutation::PageMergedBeyondItsEnd),
-        )
-    });
+    let upto = ends.min_by(|a, b| order(a, b, is_descending));
 
     let is_same_page = |other: &HashPage| {
         let rows = other.rows.iter().map(|(key, hash)| (key.as_str(), *hash));
@@ -162,7 +154,7 @@ impl MergedPage<'_> {
 
 /// Merges into one replica's page the other replicas' states of the keys that differ. All pages
 /// include tombstones.
-pub fn merge_differences<'a>(
+pub(crate) fn merge_differences<'a>(
     states: ReplicaPage<'a>,
     differences: &PageDifferences,
     others: Vec<ReplicaPage<'a>>,
@@ -195,18 +187,12 @@ pub fn merge_whole<'a>(
 /// included, with tombstones.
 ///
 /// A key that all replicas omit has no value on any of them, and so none after a merge.
-pub fn merge_fetched<'a>(
+pub(crate) fn merge_fetched<'a>(
     states: ReplicaPage<'a>,
     differences: &PageDifferences,
-    mut fetched: Vec<ReplicaPage<'a>>,
+    fetched: Vec<ReplicaPage<'a>>,
     is_descending: bool,
 ) -> MergedPage<'a> {
-    if is_on(Mutation::OmittedTombstoneTakenForNoRow) {
-        fetched
-            .iter_mut()
-            .for_each(|replica| replica.page.items.retain(|(_, item)| !item.is_tombstone()));
-    }
-
     let (agreed, ReplicaPage { clock, page }) = split(states, differences);
     // The fetched states replace these, but the merged page still ends where the comparison did.
     let end = ReplicaPage {
@@ -284,7 +270,7 @@ fn merge_into<'a>(
 
 /// The join of the pages, as far as all replicas scanned. A key that is missing from a page stands
 /// for the empty item with that page's clock. The result includes items without siblings.
-pub fn merge_pages<'a>(
+pub(crate) fn merge_pages<'a>(
     pages: impl IntoIterator<Item = ReplicaPage<'a>>,
     is_descending: bool,
 ) -> SourcePage<'a> {
@@ -294,9 +280,6 @@ pub fn merge_pages<'a>(
         is_descending,
     };
     for ReplicaPage { clock, page } in pages {
-        coverage::reach_if(Situation::ReplicaPagesEndAtDifferentKeys, || {
-            merger.upto.is_some() && page.upto.is_some() && merger.upto != page.upto
-        });
         // The merge ends where the shortest page does.
         if let Some(upto) = page.upto
             && merger
@@ -307,11 +290,9 @@ pub fn merge_pages<'a>(
             merger.upto = Some(upto);
         }
 
-        let mut items = page.items;
-        if is_on(Mutation::FilterBeforeMerge) {
-            items.retain(|(_, item)| !item.is_tombstone());
-        }
-        merger.sources.push((clock, items.into_iter().peekable()));
+        merger
+            .sources
+            .push((clock, page.items.into_iter().peekable()));
     }
 
     let items = std::iter::from_fn(|| merger.next()).collect();
@@ -359,8 +340,6 @@ pub fn order(a: &str, b: &str, is_descending: bool) -> Ordering {
 
 /// The state with the clock in its context: the form in which it may be merged.
 pub fn filled<'a>(mut item: Item<'a>, clock: &Context) -> Item<'a> {
-    if !is_on(Mutation::MergeWithoutTheClock) {
-        item.fill(clock);
-    }
+    item.fill(clock);
     item
 }

@@ -9,7 +9,7 @@ pub mod partitions;
 use std::collections::BTreeSet;
 use troupe_base::ids::SortKey;
 use troupe_base::limits::{INDEX_PAGE_ROWS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, PAGE_SIBLINGS_MAX};
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_causality::Item;
 use troupe_store::range::KeyRange;
 
@@ -124,8 +124,10 @@ pub enum Selection {
 impl Selection {
     /// Skips all keys up to and including `key`.
     pub(crate) fn pass(&mut self, key: &str) {
+        mutation!(PageCursorOffByOne => if let Selection::Range(range) = self {
+            return range.begin_at(key);
+        });
         match self {
-            Selection::Range(range) if is_on(Mutation::PageCursorOffByOne) => range.begin_at(key),
             Selection::Range(range) => range.pass(key),
             Selection::Keys(keys) => {
                 let behind = keys.partition_point(|left| left.as_str() <= key);

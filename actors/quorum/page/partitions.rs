@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, PartitionHash, ShardIndex};
 use troupe_base::limits::EXPIRY_INDEX_LOOKUPS_MAX;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_store::partition::{PartitionCounters, PartitionState};
 use troupe_store::range::KeyRange;
 use troupe_store::rows::RowView;
@@ -59,9 +59,10 @@ impl IndexPage {
             ..=EXPIRY_INDEX_LOOKUPS_MAX => None,
             rows => schedule::due_partitions(snapshot, now, rows)?,
         };
-        if due.as_ref().is_some_and(BTreeSet::is_empty) || is_on(Mutation::DueValuesCounted) {
+        if due.as_ref().is_some_and(BTreeSet::is_empty) {
             return Ok(Some(self));
         }
+        mutation!(DueValuesCounted => return Ok(Some(self)));
 
         for (key, state) in &mut self.rows {
             let hash = PartitionHash::of_bytes(&[&bucket.0, key.as_bytes()].concat());
@@ -131,7 +132,6 @@ impl LocalIndexReader {
                 .filter(|(_, state)| state.counters.entries > 0),
         );
         match (page.upto, &mut self.rest) {
-            (Some(key), Some(rest)) if is_on(Mutation::IndexCursorOffByOne) => rest.begin_at(&key),
             (Some(key), Some(rest)) => rest.pass(&key),
             (_, rest) => *rest = None,
         }

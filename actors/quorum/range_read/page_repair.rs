@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, Partition, SortKey};
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_control::layout::{Layout, ReplicaSet};
 
 /// The repair of the pages of one read. Merges that were sent continue when it is dropped.
@@ -78,14 +78,15 @@ impl<'r> PageRepair<'r> {
     pub(super) async fn finish(mut self, layout: &Layout, spare: &[NodeId]) -> bool {
         let is_empty =
             |merged: &MergedPage<'_>| merged.page.items.is_empty() && merged.repairs.is_empty();
-        if self.merged.iter().all(is_empty) || is_on(Mutation::PageReturnedBeforeTheRepair) {
+        if self.merged.iter().all(is_empty) {
             return true;
         }
+        mutation!(PageReturnedBeforeTheRepair => return true);
 
         let shard = self.partition.shard();
         let set = layout.read_set(shard);
         let mut others = layout.other_sets(shard);
-        others.retain(|_| !is_on(Mutation::PageNotSentToTheNextVersion));
+        mutation!(PageNotSentToTheNextVersion => others.clear());
         let wanted = set.repair_quorum.min(self.readers.len());
         for other in &others {
             if other.count(&self.holders) < other.repair_quorum {

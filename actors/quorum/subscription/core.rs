@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_control::layout::ReplicaSet;
 
 /// The replicas at which a poll must also subscribe, after a read that found no change at
@@ -16,9 +15,6 @@ pub fn missing_subscriptions(
     read_quorum: usize,
     is_subscribed_at: impl Fn(NodeId) -> bool,
 ) -> Vec<NodeId> {
-    if is_on(Mutation::PollWaitsAtUnreadReplicas) {
-        return Vec::new();
-    }
     let subscribed = readers
         .iter()
         .filter(|reader| is_subscribed_at(**reader))

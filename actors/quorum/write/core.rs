@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_control::layout::Layout;
 use troupe_shard::{UnknownCause, WriteError, WriteErrorClass, WritePlan};
 use troupe_transport::{LinkState, RequestError};
@@ -67,11 +66,6 @@ impl Coordination {
                 WriteError::NoCoordinator
             }
             WriteAttempt::Local(Err(error)) | WriteAttempt::Remote(Err(error)) => error,
-            WriteAttempt::NoAnswer(RequestError::Unknown(_))
-                if is_on(Mutation::SecondCoordinatorAfterSilence) =>
-            {
-                WriteError::NoCoordinator
-            }
             WriteAttempt::NoAnswer(RequestError::Unknown(_)) => {
                 WriteError::Unknown(UnknownCause::Remote)
             }
@@ -112,8 +106,7 @@ pub fn candidates(
 ) -> Vec<NodeId> {
     let newest = layout.replicas(shard);
     let mut candidates = nearest(newest);
-    let is_leaving =
-        |node: &&NodeId| !newest.contains(node) && !is_on(Mutation::ReceivingReplicaCoordinates);
+    let is_leaving = |node: &&NodeId| !newest.contains(node);
     let leaving: Vec<NodeId> = layout
         .read_set(shard)
         .nodes
@@ -143,8 +136,7 @@ pub fn write_plan(
     if !layout.is_assigned() {
         return Err(WriteError::NoLayout);
     }
-    let mints_early = is_on(Mutation::ReceivingReplicaCoordinates) && layout.is_holder(node, shard);
-    if !layout.read_set(shard).nodes.contains(&node) && !mints_early {
+    if !layout.read_set(shard).nodes.contains(&node) {
         return Err(WriteError::NotHere);
     }
     Ok(WritePlan::new(layout.clone()))

@@ -19,7 +19,6 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use troupe_base::ids::PartitionHash;
 use troupe_base::limits::DELETED_RUN_SEARCH_ROWS_MAX;
-use troupe_base::mutation::{Mutation, is_on};
 
 /// The final states of rows of runs, by key; `None` removes the row.
 pub(super) type RunChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -156,9 +155,7 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
                 done = self.search(sort_key, ceiling, &mut tombstones)?;
                 let low = self.search(sort_key, floor, &mut tombstones)?;
                 self.record(DeletedRun { low, high: done }, tombstones)?;
-            } else if containing(self.view, self.partition, sort_key)?.is_some()
-                && !is_on(Mutation::ValueLeftInDeletedRun)
-            {
+            } else if containing(self.view, self.partition, sort_key)?.is_some() {
                 if done < sort_key {
                     let low = self.search(sort_key, floor, &mut tombstones)?;
                     self.record(

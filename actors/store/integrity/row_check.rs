@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow, RangeInclusive};
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::ROW_CHECK_ROWS_MAX;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::Item;
 
 /// What a check reads.
@@ -68,10 +67,7 @@ pub fn check_some(
     wanted: SegmentSet,
     depth: CheckDepth,
 ) -> Result<Findings, StoreError> {
-    let Some(run) = wanted
-        .first_run()
-        .filter(|_| !is_on(Mutation::MissingRowsVouchedFor))
-    else {
+    let Some(run) = wanted.first_run() else {
         return Ok(Findings {
             checked: wanted,
             ..Findings::default()

@@ -9,7 +9,7 @@ use crate::error::DAMAGE_ADVICE;
 use crate::{CommitError, StoreError};
 use std::io;
 use std::sync::Arc;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 
 #[derive(Debug)]
 pub(crate) struct Journal<F> {
@@ -68,15 +68,14 @@ impl<F: JournalFile> Journal<F> {
             .unwrap_or(0);
         let opening = known.openings.max(newest) + 1;
         let mut chain = recovery::follow(found, known.applied, known.written)?;
-        if is_on(Mutation::ReplayStopsOneRecordEarly) {
-            chain.pop();
-        }
+        mutation!(ReplayStopsOneRecordEarly => chain.pop());
         let durable = chain.last().map_or(0, |last| last.head.durable);
+        mutation!(ReplayTrustsThePageCache => let durable = u64::MAX);
         for found in &chain {
             let record = read_again(&file, found)?;
             // The record may be only in the page cache. If its sync failed, the kernel has marked
             // its pages as clean, and only another write makes the next sync store them.
-            if found.head.stamp.sequence > durable && !is_on(Mutation::ReplayTrustsThePageCache) {
+            if found.head.stamp.sequence > durable {
                 file.write_at(&record, found.offset)?;
             }
             apply(record.into(), found);

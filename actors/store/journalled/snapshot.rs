@@ -17,9 +17,6 @@ use std::cmp::Ordering;
 use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::Arc;
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
-use troupe_base::mutation::{Mutation, is_on};
 
 /// A view of a journalled store.
 pub struct JournalledSnapshot<V> {
@@ -51,10 +48,9 @@ impl<V: RowView> JournalledSnapshot<V> {
         loop {
             let view = tree.view()?;
             let now = tables.load();
-            if now.generation == taken.generation || is_on(Mutation::OldTableHidesNewerTree) {
+            if now.generation == taken.generation {
                 return Ok(JournalledSnapshot::over(taken, view, deleted_run_rows_min));
             }
-            coverage::reach(Situation::SnapshotRacesCheckpoint);
             taken = Arc::clone(&now);
         }
     }

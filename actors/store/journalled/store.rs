@@ -21,8 +21,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use troupe_base::clock::monotonic_now;
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::format::FormatVersion;
 use troupe_base::limits::{
     BACK_PRESSURE_MS_MAX, CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS,
@@ -31,7 +29,7 @@ use troupe_base::limits::{
     CHECKPOINT_STEP_ROWS, DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS,
     RELAXED_SYNC_INTERVAL_MS, SUMMARY_STEP_ROWS,
 };
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 
 /// A journal and memtables in front of a tree.
 #[derive(Debug)]
@@ -202,7 +200,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Replaces [`DELETED_RUN_ROWS_MIN`], so that tests with few items have runs. `rows_min` is at
     /// least one, and the same at every opening of a store.
     #[must_use]
-    pub fn with_deleted_run_rows_min(self, rows_min: usize) -> JournalledStore<T, F> {
+    #[cfg(test)]
+    pub(crate) fn with_deleted_run_rows_min(self, rows_min: usize) -> JournalledStore<T, F> {
         JournalledStore {
             deleted_run_rows_min: rows_min,
             ..self
@@ -293,13 +292,6 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
     }
 
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
-        if is_on(Mutation::BatchSplitOverTransactions) {
-            let writes: Vec<&Write> = writes.collect();
-            let (first, rest) = writes.split_at(writes.len() / 2);
-            return [first, rest]
-                .iter()
-                .try_for_each(|part| self.commit_group(&mut part.iter().copied()));
-        }
         self.commit_group(writes)
     }
 
@@ -379,7 +371,6 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
         let rows_bytes = journalled().map(|row| row_bytes(&row)).sum();
         if record::padded_bytes(rows_bytes) as u64 > self.writer().journal.capacity() / 2 {
-            coverage::reach(Situation::GroupBypassesJournal);
             return self.commit_to_tree(&rows);
         }
 
@@ -457,9 +448,11 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             Err(error) => return Err(writer.mark_broken(FailureCause::Journal(error))),
         };
         if self.durability == Durability::Commit {
-            if is_on(Mutation::AcknowledgedBeforeTheSync) {
+            mutation!(AcknowledgedBeforeTheSync => {
                 writer.journal.synced(stamp.sequence);
-            } else if let Err(error) = writer.journal.file().sync() {
+                return Ok(bytes[..HEAD_BYTES + rows_bytes].into());
+            });
+            if let Err(error) = writer.journal.file().sync() {
                 return Err(writer.mark_broken(FailureCause::Journal(error)));
             }
             writer.journal.synced(stamp.sequence);
@@ -529,7 +522,6 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                     .wait(writer)
                     .unwrap_or_else(PoisonError::into_inner);
             } else {
-                coverage::reach(Situation::CommitForcesCheckpoint);
                 drop(writer);
                 self.checkpoint()?;
                 writer = self.writer();
@@ -630,9 +622,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             },
         };
         self.sync_before(checkpoint)?;
-        if is_on(Mutation::JournalReusedBeforeTheCheckpoint) {
+        mutation!(JournalReusedBeforeTheCheckpoint => {
             self.writer().journal.release(checkpoint.head);
-        }
+        });
         let (rows, is_table_done) =
             next_rows(&checkpoint.table, checkpoint.done.as_deref(), rows_max);
 

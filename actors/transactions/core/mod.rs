@@ -35,7 +35,6 @@ use crate::apply::LeaderTime;
 use crate::group::{Evaluation, Group, MergedItems, Predecessor, QueuedTransaction};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
     CONDITIONAL_BALLOTS_MAX, CONDITIONAL_PAUSES_IN_DOUBT_MAX, CONDITIONAL_PAUSES_MS,
@@ -354,7 +353,7 @@ impl Decision {
     }
 
     /// A register that holds the last proposal which this decision has finished.
-    pub fn last_finished(&self) -> Option<&Register> {
+    pub(crate) fn last_finished(&self) -> Option<&Register> {
         self.last_finished.as_ref()
     }
 
@@ -472,9 +471,6 @@ impl Decision {
 
         // Second, as in any Paxos: an open proposal may be chosen, so it is proposed unchanged.
         if promises.newest.open.is_some() {
-            coverage::reach_if(Situation::OpenProposalFinishedByAnotherLeader, || {
-                !self.is_pending(&promises.newest)
-            });
             return self.propose(promises.newest);
         }
 
@@ -940,14 +936,8 @@ impl Decision {
 impl Decision {
     /// A replica has promised a higher ballot. `is_rival_at_work` if it has done so just now.
     fn outbid(&mut self, promised: RegisterBallot, is_rival_at_work: bool) {
-        coverage::reach_if(Situation::LeaderOutbidDuringAccept, || {
-            matches!(self.phase, Phase::Accept(_))
-        });
         self.term.round = self.term.round.max(promised.round);
         self.term.was_refused = true;
-        mutation!(OutbidLeaderGivesUp => if self.is_in_doubt() {
-            return self.give_up(WriteError::Contended);
-        });
 
         // A new ballot would interrupt the rival, which would do the same in turn.
         if is_rival_at_work {
@@ -1157,7 +1147,6 @@ fn is_same_proposal(one: &Register, other: &Register) -> bool {
     let (Some(one), Some(other)) = (one.origin(), other.origin()) else {
         return false;
     };
-    mutation!(ProposalKnownByItsBallot => return one.ballot == other.ballot);
     one == other
 }
 

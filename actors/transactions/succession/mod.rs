@@ -15,7 +15,6 @@ use troupe_base::ids::NodeId;
 use troupe_base::limits::{
     CONDITIONAL_PAUSES_MS, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS, STALL_CHECK_MS,
 };
-use troupe_base::mutation;
 use troupe_base::probation::RecentHealth;
 use troupe_shard::WriteError;
 
@@ -137,7 +136,6 @@ impl Succession {
     /// What this node does with the shard's requests. `is_stalled` is the state of its disk.
     pub(crate) fn stance(&self, is_stalled: bool) -> Stance {
         let is_unfit = is_stalled || self.fitness_of(self.own) == Some(Fitness::SlowDisk);
-        mutation!(StalledLeaderStays => let is_unfit = false);
 
         if is_unfit {
             Stance::Unfit

@@ -2,7 +2,7 @@ use super::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
-use troupe_base::mutation::turn_on;
+use troupe_base::mutation::{Mutation, turn_on};
 
 const NODE: NodeId = NodeId([9; 32]);
 const PEERS: [NodeId; 2] = [NodeId([0; 32]), NodeId([1; 32])];

@@ -5,6 +5,7 @@ mod deploy;
 mod documents;
 mod grants;
 mod io;
+mod mutations;
 mod names;
 mod places;
 mod type_names;
@@ -30,5 +31,6 @@ pub(crate) fn complaints(sources: &[Source]) -> Vec<String> {
     of_each_file
         .chain(type_names::rule(sources))
         .chain(behaviours::rule(sources))
+        .chain(mutations::rule(sources))
         .collect()
 }

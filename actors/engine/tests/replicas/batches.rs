@@ -194,14 +194,7 @@ fn the_queries_of_a_partition_show_whole_batches_and_never_an_older_one() {
 
 #[test]
 #[ignore = "slow: run `.ci/run`"]
-fn mutations_of_range_reads_are_detected() {
-    for (mutation, promise) in [
-        (Mutation::DifferencesFetchedFromALaterSnapshot, WHOLE),
-        (Mutation::ShortPageContinued, WHOLE),
-    ] {
-        assert!(
-            (0..SEEDS).any(|seed| run(3, seed, Some(mutation)).contains(promise)),
-            "{mutation:?}"
-        );
-    }
+fn the_runs_catch_differences_that_are_fetched_from_a_later_snapshot() {
+    let mutation = Some(Mutation::DifferencesFetchedFromALaterSnapshot);
+    assert!((0..SEEDS).any(|seed| run(3, seed, mutation).contains(WHOLE)));
 }

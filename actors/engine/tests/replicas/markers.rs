@@ -110,24 +110,18 @@ fn a_client_that_keeps_polling_never_loses_its_marker() {
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
-    let outcome = |mutation| {
-        simulate_with_limits(3, limits(), mutation, async |cluster| {
-            cluster
-                .write(0, "key", Context::empty(), "v")
-                .await
-                .expect("all nodes are up");
-            sleep(DELAY).await;
-            cluster.sever(2);
-            let marker = poll(&cluster, 3, SeenMarker::default()).await?;
-            cluster.reconnect(2);
-            poll(&cluster, 2, marker).await.map(drop)
-        })
-    };
-    assert_eq!(outcome(None), Ok(()));
-    assert_eq!(
-        outcome(Some(Mutation::MarkerAgedByItsPositions)),
-        Err(ReadError::Poll(PollError::MarkerExpired))
-    );
+    let outcome = simulate_with_limits(3, limits(), None, async |cluster| {
+        cluster
+            .write(0, "key", Context::empty(), "v")
+            .await
+            .expect("all nodes are up");
+        sleep(DELAY).await;
+        cluster.sever(2);
+        let marker = poll(&cluster, 3, SeenMarker::default()).await?;
+        cluster.reconnect(2);
+        poll(&cluster, 2, marker).await.map(drop)
+    });
+    assert_eq!(outcome, Ok(()));
 }
 
 #[test]

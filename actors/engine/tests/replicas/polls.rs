@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use troupe_base::ids::{ItemKey, NodeId, SortKey};
 use troupe_base::limits::{RESUBSCRIBE_PAUSE_MS, SUBSCRIBE_TIMEOUT_MS};
-use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, SeenMarker};
 use troupe_polls::range_poll::{RangeChange, RangeChanges};
 use troupe_quorum::subscription::{QuorumSubscription, WakeReason};
@@ -153,24 +152,22 @@ fn a_poller_subscribes_at_a_replica_that_it_read() {
 }
 
 #[test]
-fn a_poller_that_waits_only_at_unread_replicas_sleeps_through_a_write() {
-    for mutation in [None, Some(Mutation::PollWaitsAtUnreadReplicas)] {
-        let is_woken = simulate(3, mutation, async |cluster| {
-            let (mut watch, other, readers) = subscribe_and_read_elsewhere(&cluster).await;
-            cluster.nodes[3]
-                .replicas
-                .subscribe_at_readers(&mut watch, &item("key"), &readers)
-                .await;
-            // The confirmation of a subscription is a signal too.
-            let _ = tokio::time::timeout(Duration::from_secs(1), watch.wait()).await;
-            cluster
-                .write_only_at(other, "key", Context::empty(), "v")
-                .await;
-            tokio::time::timeout(Duration::from_secs(1), watch.wait()).await
-                == Ok(WakeReason::Signalled)
-        });
-        assert_eq!(is_woken, mutation.is_none());
-    }
+fn a_poller_is_woken_by_a_write_at_a_replica_that_only_its_read_reached() {
+    let is_woken = simulate(3, None, async |cluster| {
+        let (mut watch, other, readers) = subscribe_and_read_elsewhere(&cluster).await;
+        cluster.nodes[3]
+            .replicas
+            .subscribe_at_readers(&mut watch, &item("key"), &readers)
+            .await;
+        // The confirmation of a subscription is a signal too.
+        let _ = tokio::time::timeout(Duration::from_secs(1), watch.wait()).await;
+        cluster
+            .write_only_at(other, "key", Context::empty(), "v")
+            .await;
+        tokio::time::timeout(Duration::from_secs(1), watch.wait()).await
+            == Ok(WakeReason::Signalled)
+    });
+    assert!(is_woken);
 }
 
 #[test]

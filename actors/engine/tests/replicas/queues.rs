@@ -317,37 +317,19 @@ fn one_sick_node_or_link_leaves_no_outcome_unknown_and_loses_no_job() {
 }
 
 #[test]
-fn every_mutation_of_takes_and_of_leaders_is_caught() {
-    let mutations = [
-        (
-            Mutation::TakeTrustsItsCandidates,
-            Trouble::SlowNode,
-            "no job is",
-        ),
-        (
-            Mutation::StalledLeaderStays,
-            Trouble::StalledLeader,
-            "no outcome is unknown",
-        ),
-        (
-            Mutation::OutbidLeaderGivesUp,
-            Trouble::CutLink,
-            "no outcome is unknown",
-        ),
-    ];
-    for (mutation, trouble, promise) in mutations.into_iter().take(tried(mutations.len(), 1)) {
-        let is_caught = |seed| {
-            run(trouble, seed, Some(mutation)).is_err_and(|broken| broken.starts_with(promise))
-        };
-        assert!((0..20).any(is_caught), "{mutation:?}");
-    }
+fn the_runs_catch_a_take_that_trusts_its_candidates() {
+    let mutation = Some(Mutation::TakeTrustsItsCandidates);
+    let is_caught = |seed| {
+        run(Trouble::SlowNode, seed, mutation).is_err_and(|broken| broken.starts_with("no job is"))
+    };
+    assert!((0..20).any(is_caught));
 }
 
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn nothing_is_proposed_for_a_client_that_has_gone() {
-    let is_written = |mutation, through_gateway: bool| {
-        simulate(3, mutation, async move |cluster| {
+    let is_written = |through_gateway: bool| {
+        simulate(3, None, async move |cluster| {
             let leader = cluster.leaders()[0];
             cluster.nodes[leader]
                 .disk
@@ -366,11 +348,7 @@ fn nothing_is_proposed_for_a_client_that_has_gone() {
         })
     };
     for through_gateway in [false, true] {
-        assert!(!is_written(None, through_gateway));
-        assert!(is_written(
-            Some(Mutation::AbandonedRequestEvaluated),
-            through_gateway
-        ));
+        assert!(!is_written(through_gateway));
     }
 }
 

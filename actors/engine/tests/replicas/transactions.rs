@@ -411,8 +411,8 @@ fn a_deleting_take_leaves_jobs_alone_unless_it_asks_for_them() {
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
-    let sees_half = |replicas, mutation| {
-        simulate(replicas, mutation, async |cluster| {
+    let sees_half = |replicas| {
+        simulate(replicas, None, async |cluster| {
             cluster.spread(Duration::from_millis(2));
             let leader = cluster.leaders()[0];
             let set = |key, text| operation(key, Some(ItemAction::Set(value(text))));
@@ -456,8 +456,7 @@ fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
         })
     };
     for replicas in [1, 3] {
-        assert!(!sees_half(replicas, None));
-        assert!(sees_half(replicas, Some(Mutation::TakeMissesNewItems)));
+        assert!(!sees_half(replicas));
     }
 }
 

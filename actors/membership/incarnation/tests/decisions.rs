@@ -1,6 +1,7 @@
+use crate::incarnation::core::{Effect, Event, IncarnationCore};
 use crate::incarnation::{
-    CommitReport, DataLoss, DataState, Effect, Event, IncarnationCore, IncarnationId,
-    IncarnationRecord, Message, QueryReply, SavedState,
+    CommitReport, DataLoss, DataState, IncarnationId, IncarnationRecord, Message, QueryReply,
+    SavedState,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;

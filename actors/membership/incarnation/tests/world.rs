@@ -2,9 +2,8 @@
 //! recover.
 
 use super::chance::Chance;
-use crate::incarnation::{
-    CommitReport, DataState, Effect, Event, IncarnationCore, IncarnationRecord, Message,
-};
+use crate::incarnation::core::{Effect, Event, IncarnationCore};
+use crate::incarnation::{CommitReport, DataState, IncarnationRecord, Message};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
 use troupe_transport::Environment;

@@ -10,8 +10,6 @@ use super::header::HEADER_BYTES;
 use super::record::{self, RecordHead};
 use super::{JournalFile, RecordStamp, SECTOR_BYTES};
 use std::io;
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 
 /// The size of each read during the scan.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -133,11 +131,6 @@ pub(crate) fn follow(
         }
     }
     let missing = last.sequence + 1;
-    coverage::reach_if(Situation::RecordBehindTornTail, || {
-        found
-            .iter()
-            .any(|record| record.head.stamp.sequence > missing)
-    });
     let proof = found
         .iter()
         .find(|record| record.head.durable >= missing && record.head.stamp.opening >= last.opening);

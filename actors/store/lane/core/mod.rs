@@ -8,10 +8,7 @@ use super::{Batch, Fence, Owner, PersistError};
 use crate::{CommitError, Failure};
 use queue::BatchQueue;
 use std::collections::{BTreeMap, VecDeque};
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::limits::FULL_PROBE_INTERVAL_MS;
-use troupe_base::mutation::{Mutation, is_on};
 
 /// An input of the lane.
 #[derive(PartialEq, Eq, Debug)]
@@ -194,7 +191,7 @@ impl<B> LaneCore<B> {
             .refusals
             .iter()
             .any(|(batch, _)| matches!(batch.owner, Owner::Shard(_)));
-        if minted && !is_on(Mutation::EndEpochSkipped) {
+        if minted {
             effects.push(Effect::EndEpoch);
         }
         effects.extend(
@@ -211,7 +208,6 @@ impl<B> LaneCore<B> {
             StoreHealth::Full { probe_at_ms, .. }
                 if now_ms >= *probe_at_ms && group.iter().any(|b| b.grows) =>
             {
-                coverage::reach(Situation::FullDiskProbedAgain);
                 *probe_at_ms = now_ms.saturating_add(FULL_PROBE_INTERVAL_MS);
                 None
             }
@@ -228,7 +224,6 @@ impl<B> LaneCore<B> {
         for batch in group {
             match &refuses_growth {
                 _ if self.is_fenced(&batch) => {
-                    coverage::reach(Situation::BatchRefusedByFence);
                     self.refusals.push((batch, PersistError::Fenced));
                 }
                 Some(error) if batch.grows => self.refuse(batch, error.clone()),

@@ -38,13 +38,6 @@ impl Fuse {
         self.parts.store(parts, Ordering::Relaxed);
     }
 
-    /// Cancels a failure that has not happened yet.
-    pub fn disarm(&self) {
-        if self.left.load(Ordering::Relaxed) > 0 {
-            self.left.store(NEVER, Ordering::Relaxed);
-        }
-    }
-
     pub fn operation(&self) -> Done {
         let left = self.left.load(Ordering::Relaxed);
         if left != NEVER {

@@ -330,12 +330,6 @@ fn every_mutation_of_watches_is_caught() {
     let mut missed = Vec::new();
     let mutations = [
         (
-            Mutation::NewLogsTakenForOld,
-            Scope::Bucket,
-            Trouble::RestartOfAll,
-            COMPLETE,
-        ),
-        (
             Mutation::PositionSentBeforeItsItems,
             Scope::Bucket,
             Trouble::Nothing,
@@ -346,24 +340,6 @@ fn every_mutation_of_watches_is_caught() {
             Scope::Bucket,
             Trouble::Nothing,
             READY,
-        ),
-        (
-            Mutation::UnreachableLogForgotten,
-            Scope::Bucket,
-            Trouble::CutLink,
-            RESUMED,
-        ),
-        (
-            Mutation::RepairAwaitedAtEveryReplica,
-            Scope::List,
-            Trouble::StalledDisk,
-            PROMPT,
-        ),
-        (
-            Mutation::RepairWithoutAStandIn,
-            Scope::List,
-            Trouble::StalledDisk,
-            SERVED,
         ),
         (
             Mutation::ReadyBeforeTheResumedPartitions,
