@@ -29,6 +29,7 @@ use troupe_base::limits::{
     ANTI_ENTROPY_INBOX_MAX, ANTI_ENTROPY_INTERVAL_MS, ANTI_ENTROPY_KEYS_MAX,
     ANTI_ENTROPY_PROGRESS_MS, ANTI_ENTROPY_READS_MAX, ANTI_ENTROPY_TICK_MS,
 };
+use troupe_base::process::used_shards;
 use troupe_control::layout::{CurrentLayout, LayoutUse, ShardSet};
 use troupe_garbage_collection::removal::remove;
 use troupe_shard::{ReplicaStatus, Shards, States};
@@ -110,7 +111,7 @@ impl AntiEntropy {
 /// The shards that have a row, with their statuses.
 fn stored_statuses(shards: &Shards) -> Result<Vec<(ShardIndex, ReplicaStatus)>, StoreError> {
     let mut stored = Vec::new();
-    for shard in ShardIndex::all() {
+    for shard in used_shards() {
         let has_row = match shards.store().snapshot()?.shard_meta(shard) {
             // The shard has logged the damage, and is recovering.
             Err(StoreError::Corrupt { .. }) => true,
@@ -331,7 +332,7 @@ impl AntiEntropyActor {
         let layout = (self.parts.layout)();
         if !self.layout.as_ref().is_some_and(|seen| seen.is_of(&layout)) {
             self.layout = Some(layout.watch());
-            let view = AntiEntropyView::of(&layout, self.parts.node, ShardIndex::all());
+            let view = AntiEntropyView::of(&layout, self.parts.node, used_shards());
             self.step(Event::Layout(view));
         }
     }
@@ -375,10 +376,11 @@ impl AntiEntropyActor {
             let task = self.core.task(*shard);
             matches!(task, ShardTask::Maintain(since) if since >= version)
         };
+        let used = used_shards();
         let mut synced = layout
             .to_sync(self.parts.node)
             .into_iter()
-            .filter(is_synced)
+            .filter(|shard| is_synced(shard) || used.binary_search(shard).is_err())
             .peekable();
         if synced.peek().is_some() {
             (self.parts.on_synced)(version, synced.collect());

@@ -56,6 +56,12 @@ mutations! {
     DigestsBehindTheCommits,
     /// An item read returns the state of the nearest replica alone.
     ItemFromOneReplica,
+    /// A node that starts on a copy of its folder tells followers of a loss.
+    CopyTakenForLoss,
+    /// A replica becomes complete without the histories of its peers.
+    HistoryNotAdopted,
+    /// A watch sends items that the client's stamp does not cover yet.
+    ItemsSentBeforeTheirStamp,
     /// A follower of a quiet partition gets no new seen marker.
     QuietMarkerNotRenewed,
     /// The key of a collected tombstone expires the marker of a pruning watch, again and again.
@@ -204,6 +210,8 @@ mutations! {
     ClockJumpTrusted,
     /// A node trusts a wall clock that starts behind the saved time.
     OldClockTrustedAtStart,
+    /// A clock that is set back by a few minutes counts as behind.
+    CorrectionTakenForOldClock,
     /// The time that a clock which is behind has to pass advances as fast as that clock.
     ClockMarkAdvances,
     /// A node that started with a clock far ahead still reckons with that time after a correction.

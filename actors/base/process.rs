@@ -3,7 +3,9 @@
 
 use crate::clock::LeaseClock;
 use crate::cluster_time::ClusterClock;
+use crate::ids::ShardIndex;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::{LazyLock, OnceLock};
 
@@ -13,6 +15,18 @@ pub struct ProcessState {
     pub(crate) lease_clock: OnceLock<LeaseClock>,
     /// Set if the process runs a node.
     pub(crate) cluster_clock: OnceLock<ClusterClock>,
+    /// See [`used_shards`].
+    used_shards: Option<Vec<ShardIndex>>,
+}
+
+impl ProcessState {
+    /// The state of a simulated process whose clients write only to these shards.
+    pub fn using(shards: BTreeSet<ShardIndex>) -> ProcessState {
+        ProcessState {
+            used_shards: Some(shards.into_iter().collect()),
+            ..ProcessState::default()
+        }
+    }
 }
 
 static REAL: LazyLock<ProcessState> = LazyLock::new(ProcessState::default);
@@ -26,6 +40,12 @@ thread_local! {
 /// effect.
 pub fn simulate(state: Rc<ProcessState>) {
     SIMULATED.set(Some(state));
+}
+
+/// The shards that background work has to visit, ascending. In a real process these are all. The
+/// simulator leaves out those that stay empty, which would take most of its processor time.
+pub fn used_shards() -> Vec<ShardIndex> {
+    with(|it| it.used_shards.clone()).unwrap_or_else(|| ShardIndex::all().collect())
 }
 
 pub(crate) fn is_simulated() -> bool {

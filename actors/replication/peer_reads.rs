@@ -19,6 +19,7 @@ use troupe_quorum::page::partitions::PartitionsPage;
 use troupe_quorum::router::Router;
 use troupe_store::StoreError;
 use troupe_store::segments::SegmentSet;
+use troupe_store::timelines::StoreProgress;
 use troupe_transport::Refusal;
 
 /// An encoded answer, or why there is none.
@@ -147,7 +148,9 @@ impl<'r> PeerReads<'r> {
         };
 
         let shards = self.router.shards();
-        let pages = local_replica::pages(shards, request, form, |vote| encode_pages(&vote));
+        let pages = local_replica::pages(shards, request, form, |vote| {
+            encode_pages(&vote, shards.store().timelines().progress())
+        });
         self.or_failed(in_turns(pin!(pages)).await)
     }
 
@@ -211,7 +214,7 @@ impl<'r> PeerReads<'r> {
     }
 }
 
-fn encode_pages(vote: &Vote<PageReply<'_>>) -> Vec<u8> {
+fn encode_pages(vote: &Vote<PageReply<'_>>, progress: StoreProgress) -> Vec<u8> {
     let (clock, rows) = match &vote.reply.pages {
         Pages::States(clock, pages) => {
             let pages = pages.iter().map(|page| {
@@ -241,6 +244,7 @@ fn encode_pages(vote: &Vote<PageReply<'_>>) -> Vec<u8> {
         clock,
         omitted: vote.reply.omitted.map(WireHash),
         rows,
+        progress,
     }
     .encode()
 }

@@ -57,8 +57,6 @@ pub struct ShardLimits {
     pub writer_history_max: usize,
     /// How long a tombstone is kept for range polls.
     pub tombstone_delay_ms: u64,
-    /// The first value of [`crate::ChangeLogs::restored_at_ms`].
-    pub restored_at_ms: u64,
     /// Bytes of the items that one group of conditional writes reads, and of those that it writes.
     pub proposal_bytes_max: usize,
 }
@@ -71,7 +69,6 @@ impl Default for ShardLimits {
             recent_changes_max: RECENT_CHANGES_MAX,
             writer_history_max: WRITER_HISTORY_MAX,
             tombstone_delay_ms: TOMBSTONE_DELAY_MS_DEFAULT,
-            restored_at_ms: 0,
             proposal_bytes_max: PROPOSAL_BYTES_MAX,
         }
     }
@@ -344,7 +341,7 @@ impl ShardCore {
     /// covers.
     ///
     /// # Errors
-    /// [`PollError::MarkerLost`], or else [`PollError::MarkerExpired`].
+    /// [`PollError::MarkerExpired`].
     pub fn changes(
         &self,
         now: WallMs,
@@ -352,26 +349,11 @@ impl ShardCore {
         range: &KeyRange,
         marker: &SeenMarker,
     ) -> Result<Changes, PollError> {
-        if self.recent.is_ahead(&self.dots, marker) {
-            return Err(PollError::MarkerLost);
-        }
-
         let changes = self.recent.since(&self.dots, partition, range, marker);
         if !marker.is_lasting() && self.horizon.expires(now, marker, &changes) {
             return Err(PollError::MarkerExpired);
         }
         Ok(changes)
-    }
-
-    /// Whether `marker` was issued before the store lost writes. If it names the present writer id,
-    /// it was not: the clock that dated it was behind.
-    pub fn is_before_restore(&self, marker: &SeenMarker, restored_at_ms: u64) -> bool {
-        marker
-            .issued()
-            .is_some_and(|issued| issued.0 < restored_at_ms)
-            && marker
-                .positions()
-                .all(|(writer, _)| writer != self.dots.writer())
     }
 
     /// Whether the shard's stored row or register is out of date. Item rows written from now on may
@@ -651,8 +633,11 @@ impl ShardCore {
                     ..promise
                 };
 
+                // A promise that was cut to size says nothing of the rows after the cut.
+                let is_whole =
+                    promise.items.len() == items.len() && promise.outcomes.len() == ids.len();
                 match offer {
-                    Some(offer) if promise.tells_nothing_new(*finished) => {
+                    Some(offer) if is_whole && promise.tells_nothing_new(*finished) => {
                         register.join(offer);
                         RegisterReply::Accepted { is_complete }
                     }
@@ -1496,6 +1481,7 @@ impl Overlay {
                 | Write::PutRegister { .. }
                 | Write::Outcomes { .. }
                 | Write::PutControl { .. }
+                | Write::PutAdoptedHistory(_)
                 | Write::RaiseFormat(_)
                 | Write::Recount { .. }
                 | Write::Rebuild { .. } => continue,

@@ -30,12 +30,13 @@ pub use wire_transaction::WireTransaction;
 pub use write::{WireWrite, WriteAnswer, Written};
 
 use self::transaction::{OutcomePool, RequestOutcome};
+use crate::history::HistoryQuery;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
-    CHANGE_PAGE_BYTES_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, QUOTA_PAGE_ROWS,
-    REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
+    CHANGE_PAGE_BYTES_MAX, HISTORY_ENTRIES_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
+    QUOTA_PAGE_ROWS, REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
 };
 use troupe_control::Revocation;
 use troupe_control::layout::ShardSet;
@@ -234,6 +235,8 @@ pub enum Message<'a> {
         /// The receiver's calls of [`Message::Transact`] that it decides, and their answers.
         outcomes: Vec<(u64, RequestOutcome)>,
     },
+    /// Asks what the receiver vouches for. Answered by a [`crate::history::HistoryAnswer`].
+    History(Box<HistoryQuery>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -354,6 +357,7 @@ impl<'a> Message<'a> {
             | Message::RangeTotals { .. }
             | Message::OutcomeBytes { .. }
             | Message::EarlyOutcomes { .. }
+            | Message::History(_)
             | Message::Changes { .. } => None,
         }
     }
@@ -412,6 +416,9 @@ impl<'a> Message<'a> {
             ),
             Message::Changes { marker, .. } => {
                 within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker")
+            }
+            Message::History(query) => {
+                within(query.changes.len() <= HISTORY_ENTRIES_MAX, "changes")
             }
             Message::ChangeLog { bytes_max, .. } => {
                 within(*bytes_max <= CHANGE_PAGE_BYTES_MAX as u32, "bytes")

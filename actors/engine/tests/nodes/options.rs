@@ -1,16 +1,18 @@
 //! All inputs of a run, and their text in `TROUPE_SIM_REPLAY`.
 
-use crate::plan::{Event, Scenario};
+use crate::plan::{Event, Scenario, Workload};
 use std::fmt::{self, Debug};
 use troupe_base::mutation::Mutation;
 
 const USAGE: &str = "the options are:
   --seed NUMBER
-  --scenario NAME     Faults (the default), Days or Takeovers
+  --scenario NAME     Faults (the default), Days, Takeovers or Clocks
   --nodes NUMBER      1 to 5; by default the seed decides
   --only NAME,NAME    these events and no others
+  --workload NAME     this kind of client and no other
   --episodes NUMBER   how many happen; fewer make a failing run shorter
-  --mutation NAME     switches a known bug on
+  --shards all        background work also visits the empty shards, which is far slower
+  --mutation NAME     switches a known bug on; a search ends when it is found
   --search NUMBER     tries so many seeds, and prints a line for each in place of the trace";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,7 +21,9 @@ pub(crate) struct Options {
     pub(crate) scenario: Scenario,
     pub(crate) nodes: Option<usize>,
     pub(crate) only: Vec<Event>,
+    pub(crate) workload: Option<Workload>,
     pub(crate) episodes: usize,
+    pub(crate) maintains_all_shards: bool,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) search: Option<u64>,
 }
@@ -31,7 +35,9 @@ impl Options {
             scenario,
             nodes: None,
             only: Vec::new(),
+            workload: None,
             episodes: 10,
+            maintains_all_shards: false,
             mutation: None,
             search: None,
         }
@@ -51,6 +57,8 @@ impl Options {
                 ("--episodes", Ok(count)) => options.episodes = count as usize,
                 ("--search", Ok(seeds)) => options.search = Some(seeds),
                 ("--scenario", _) => options.scenario = named(&Scenario::ALL, value),
+                ("--workload", _) => options.workload = Some(named(&Workload::ALL, value)),
+                ("--shards", _) if value == "all" => options.maintains_all_shards = true,
                 ("--mutation", _) => options.mutation = Some(named(Mutation::ALL, value)),
                 ("--only", _) => options
                     .only
@@ -81,6 +89,12 @@ impl fmt::Display for Options {
         if let Some(nodes) = self.nodes {
             write!(f, " --nodes {nodes}")?;
         }
+        if let Some(workload) = self.workload {
+            write!(f, " --workload {workload:?}")?;
+        }
+        if self.maintains_all_shards {
+            write!(f, " --shards all")?;
+        }
         if let Some(mutation) = self.mutation {
             write!(f, " --mutation {mutation:?}")?;
         }
@@ -92,12 +106,13 @@ impl fmt::Display for Options {
 
 fn named<T: Copy + Debug>(all: &[T], name: &str) -> T {
     let found = all.iter().find(|it| format!("{it:?}") == name);
-    *found.unwrap_or_else(|| panic!("`{name}` is none of {all:?}"))
+    *found.unwrap_or_else(|| panic!("`{name}` is not one of {all:?}"))
 }
 
 #[test]
 fn the_printed_options_name_the_same_run() {
-    let text = "--scenario Days --seed 7 --nodes 2 --only Night,Sleep --mutation MergeReplaces";
+    let text = "--scenario Days --seed 7 --nodes 2 --only Night,Sleep --workload Jobs \
+                --shards all --mutation MergeReplaces";
     let options = Options::parse(text);
     assert_eq!(options.only, [Event::Night, Event::Sleep]);
     assert_eq!(Options::parse(&options.to_string()), options);

@@ -5,7 +5,8 @@ use crate::machine::{Machine, Pause};
 use crate::network::Route;
 use crate::plan::{Episode, Event, Scenario};
 use crate::run::{Phase, Promise, Run};
-use crate::{operator, rest, trace};
+use crate::takeover::Takeover;
+use crate::{clients, operator, rest, trace};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,28 +15,27 @@ use troupe_test_kit::disk::space::Space;
 /// The longest turn. What a node sends arrives after its turn, so this adds to the latency.
 const TURN_MS_MAX: u64 = 40;
 
+/// The same while no client calls.
+const IDLE_TURN_MS_MAX: u64 = 100;
+
 const MINUTE_MS: u64 = 60_000;
 const NIGHT_MS: u64 = 8 * 60 * MINUTE_MS;
 
 /// From the backup to the first episode. By then the peers have saved that the node is ahead of
 /// its backup. Before that, nobody could notice a restore.
-const BACKUP_AGE_MS: u64 = 8000;
+pub(crate) const BACKUP_AGE_MS: u64 = 8000;
 
 /// How long every call must succeed.
 const SETTLED_MS: u64 = 10_000;
 
 /// How long anti-entropy may take to refill a disk, to move shards, or to make replicas equal.
-const REPAIR_MS_MAX: u64 = 10 * MINUTE_MS;
-
-/// The promised 5 s, and five undisturbed transactions on the slowest links and disks of any plan.
-const TAKEOVER_MS_MAX: u64 = 5000 + 5 * 300;
+pub(crate) const REPAIR_MS_MAX: u64 = 10 * MINUTE_MS;
 
 pub(crate) struct World {
     run: Rc<Run>,
-    machines: Vec<Machine>,
+    pub(crate) machines: Vec<Machine>,
     backups: Vec<Disk>,
-    /// Since when the only fault has lasted, and the machines whose clients it may stop.
-    takeover: Option<(u64, Range<usize>)>,
+    takeover: Option<Takeover>,
     /// The time that has passed in turns, and so without nights.
     pub(crate) simulated_ms: u64,
 }
@@ -68,11 +68,20 @@ impl World {
             return Some(());
         }
 
-        self.enter(Phase::Settling);
         self.machines.iter_mut().for_each(Machine::start);
         if self.run.plan.scenario == Scenario::Faults {
+            self.enter(Phase::Repairing);
             self.wait(REPAIR_MS_MAX, Promise::CallsAreServed, World::alarm)?;
         }
+
+        self.enter(Phase::Settling);
+        self.machines[0].with_engine(|engine| {
+            actix_rt::spawn(clients::delete_last(
+                Rc::clone(&self.run),
+                0,
+                engine.clone(),
+            ))
+        });
         self.pass(MINUTE_MS)?;
         self.wait(0, Promise::CallsAreServed, World::alarm)?;
 
@@ -87,13 +96,13 @@ impl World {
             .with_engine(|engine| engine.replicas.layout())
             .expect("it has no alarm");
         self.wait(REPAIR_MS_MAX, Promise::ReplicasConverge, |world| {
-            rest::difference(&world.run, &layout)
+            rest::unfinished(&world.run, &layout)
         })?;
         rest::check(&self.run, &layout);
         Some(())
     }
 
-    fn found(&mut self) -> Option<()> {
+    pub(crate) fn found(&mut self) -> Option<()> {
         self.machines.iter_mut().for_each(Machine::start);
         self.wait(MINUTE_MS, Promise::CallsAreServed, |world| {
             let serves =
@@ -115,12 +124,12 @@ impl World {
         self.run.phase.set(phase);
     }
 
-    fn alarm(&self) -> Option<String> {
+    pub(crate) fn alarm(&self) -> Option<String> {
         self.machines
             .iter()
             .enumerate()
             .find_map(|(number, machine)| {
-                let alarm = machine.enter(async |node| operator::alarm(node));
+                let alarm = machine.enter(async |node| operator::alarm(&self.run, node));
                 let alarm = alarm.unwrap_or_else(|| Some("it has exited".to_owned()))?;
                 Some(format!("node {number}: {alarm}"))
             })
@@ -136,12 +145,19 @@ impl World {
 
         let mut reached_ms = 0;
         for (at_ms, episode) in agenda {
+            self.run
+                .next_event_ms
+                .set(self.run.now_ms() + at_ms - reached_ms);
             self.pass(at_ms - reached_ms)?;
             reached_ms = at_ms;
             if at_ms == episode.time_ms.start {
                 self.begin(episode)?;
             } else {
                 self.end(episode);
+                if self.run.plan.scenario == Scenario::Takeovers {
+                    // The next fault must be the only one.
+                    self.wait(MINUTE_MS, Promise::CallsAreServed, World::alarm)?;
+                }
             }
         }
         Some(())
@@ -151,13 +167,7 @@ impl World {
         let run = Rc::clone(&self.run);
         run.note(format_args!("begins: {episode:?}"));
         if run.plan.scenario == Scenario::Takeovers {
-            // Both ends of one cut link still reach a majority.
-            let victims = if episode.event == Event::LinkDropout {
-                0..0
-            } else {
-                episode.machines.clone()
-            };
-            self.takeover = Some((run.now_ms(), victims));
+            self.takeover = Some(Takeover::begin(&run, episode));
         }
         if matches!(
             episode.event,
@@ -187,12 +197,18 @@ impl World {
                 since_ms: run.now_ms(),
             }),
             Event::Sleep => machine.pause(Pause::Asleep),
-            Event::WrongClock => machine.clock_error_ms = episode.clock_error_ms,
+            Event::WrongClock | Event::ClockJump => machine.clock_error_ms = episode.clock_error_ms,
             Event::ClockForward | Event::ClockBack => machine.clock_error_ms = 0,
             Event::TornWrite => machine.disk.fail_soon(&mut run.random()),
             Event::FullDisk => machine.disk.set_space(Space::none()),
             Event::SlowDisk => {
-                let flush = Duration::from_millis(100 + run.draw(900));
+                // A leader keeps its place if its disk is only a little slower than the others.
+                let least_ms = if run.plan.scenario == Scenario::Takeovers {
+                    600
+                } else {
+                    100
+                };
+                let flush = Duration::from_millis(run.random().between(least_ms, 1000));
                 machine.enter(async |node| node.slow_disk.set_flush(flush));
             }
             Event::StalledDisk => {
@@ -247,10 +263,11 @@ impl World {
                     machine.start();
                 }
                 Hang | Sleep => machine.resume(),
-                WrongClock => machine.clock_error_ms = 0,
+                WrongClock | ClockJump => machine.clock_error_ms = 0,
                 FullDisk => machine.disk.set_space(Space::plenty()),
                 SlowDisk | StalledDisk => {
-                    machine.enter(async |node| node.slow_disk.set_flush(self.run.plan.flush));
+                    machine
+                        .enter(async |node| node.slow_disk.set_flush(self.run.plan.flush(number)));
                 }
                 OneWayCut | LinkDropout | NodeDropout | Congestion | WrongMtu => {
                     self.set_routes(number, episode, Route::Sound);
@@ -274,7 +291,7 @@ impl World {
     }
 
     /// Stops the nodes gracefully, all at once.
-    fn stop(&mut self, machines: Range<usize>) -> Option<()> {
+    pub(crate) fn stop(&mut self, machines: Range<usize>) -> Option<()> {
         let running: Vec<usize> = machines
             .filter(|at| self.machines[*at].has_process())
             .collect();
@@ -296,7 +313,7 @@ impl World {
     }
 
     /// Lets time pass until there is no `obstacle`. One that outlasts `ms_max` breaks `promise`.
-    fn wait(
+    pub(crate) fn wait(
         &mut self,
         ms_max: u64,
         promise: Promise,
@@ -312,14 +329,16 @@ impl World {
         Some(())
     }
 
-    fn pass(&mut self, ms: u64) -> Option<()> {
+    pub(crate) fn pass(&mut self, ms: u64) -> Option<()> {
         let end_ms = self.run.now_ms() + ms;
         while self.run.broken.get().is_none() {
             if self.run.now_ms() >= end_ms {
                 return Some(());
             }
             self.give_turns();
-            self.check_takeover();
+            if let Some(takeover) = &mut self.takeover {
+                takeover.check(&self.run);
+            }
             if let Some(panic) = trace::take_panic() {
                 self.run.fail(Promise::NothingPanics, panic);
             }
@@ -331,32 +350,16 @@ impl World {
     fn give_turns(&mut self) {
         let Run { network, plan, .. } = &*self.run;
         let now_ms = self.run.now_ms();
-        let quiet_ms = if network.deliver(now_ms) {
-            0
-        } else {
-            network.next_arrival_ms().unwrap_or(u64::MAX) - now_ms
+        let quiet_ms = network.deliver(now_ms) - now_ms;
+        let turn_ms = match self.run.phase.get() {
+            Phase::Settling | Phase::Resting => quiet_ms.clamp(TURN_MS_MAX, IDLE_TURN_MS_MAX),
+            _ => quiet_ms.clamp(plan.latency_ms, TURN_MS_MAX),
         };
-        let turn_ms = quiet_ms.clamp(plan.latency_ms, TURN_MS_MAX);
 
         for machine in &mut self.machines {
             machine.take_turn(Duration::from_millis(turn_ms));
         }
         self.run.advance(turn_ms);
         self.simulated_ms += turn_ms;
-    }
-
-    fn check_takeover(&self) {
-        let Some((began_ms, victims)) = &self.takeover else {
-            return;
-        };
-        for (machine, since_ms) in self.run.oracles.bank.borrow().waiting() {
-            let waited_ms = self.run.now_ms() - since_ms.max(*began_ms);
-            if waited_ms > TAKEOVER_MS_MAX && !victims.contains(&machine) {
-                self.run.fail(
-                    Promise::TakeoversAreQuick,
-                    format_args!("a client of node {machine} has waited for {waited_ms} ms"),
-                );
-            }
-        }
     }
 }
