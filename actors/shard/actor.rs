@@ -15,9 +15,9 @@ use super::published::Publisher;
 use super::request::{ReplyTo, ShardRequest};
 use super::row_check::RowChecker;
 use super::{
-    Acceptors, BatchId, Changes, Effect, Event, Fence, HeadScan, ItemWrite, PollError, PollId,
-    ProposalId, ReadRow, Receipt, RegisterReply, RegisterRequest, RequestId, ShardCore, Staged,
-    States, Watched, WriteError, WritePlan,
+    Acceptors, BatchId, Effect, Event, Fence, HeadScan, ItemWrite, PollError, PollId, ProposalId,
+    ReadRow, Receipt, RegisterReply, RegisterRequest, RequestId, ShardCore, Staged, States,
+    Watched, WriteError, WritePlan,
 };
 use actix::dev::channel::channel;
 use actix::prelude::*;
@@ -32,18 +32,16 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::{ItemKey, NodeId, PartitionHash, ShardIndex};
+use troupe_base::ids::{ItemKey, NodeId, ShardIndex};
 use troupe_base::limits::{
     LANE_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES,
     SHARD_YIELD_MESSAGES, SMALL_WRITE_COST_MAX,
 };
 use troupe_base::request_context::TimedWrite;
-use troupe_causality::SeenMarker;
 use troupe_store::integrity::row_check::Repair;
 use troupe_store::lane::{
     Batch, Completion, LaneHandle, LanePermit, OnPersisted, Owner, PersistError, Persisted,
 };
-use troupe_store::range::KeyRange;
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
@@ -402,7 +400,7 @@ impl ShardActor {
                 range,
                 marker,
                 answer,
-            } => send(answer, self.changes(now, partition, &range, &marker)),
+            } => send(answer, self.core.changes(now, partition, &range, &marker)),
             // Their work was done before they came here, by `verify_rows_first`.
             ShardRequest::VerifyRows(_, answer) | ShardRequest::RepairRows(answer) => {
                 send(answer, ());
@@ -448,20 +446,6 @@ impl ShardActor {
                 Ok(read(key)?.map(|row| row.item))
             })
         })
-    }
-
-    fn changes(
-        &self,
-        now: WallMs,
-        partition: PartitionHash,
-        range: &KeyRange,
-        marker: &SeenMarker,
-    ) -> Result<Changes, PollError> {
-        let restored_at_ms = self.address.change_logs.restored_at_ms();
-        if self.core.is_before_restore(marker, restored_at_ms) {
-            return Err(PollError::MarkerLost);
-        }
-        self.core.changes(now, partition, range, marker)
     }
 
     /// Runs `stage` on a snapshot that is taken now, after every earlier event. Up to `new_items`

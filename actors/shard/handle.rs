@@ -148,9 +148,6 @@ impl Shards {
         }
 
         inner.change_logs.seed(rng.next_u64());
-        inner
-            .change_logs
-            .set_restored_at_ms(parts.limits.restored_at_ms);
 
         // The shards of one thread share a sender.
         for (arbiter, starts) in threads.iter().zip(by_arbiter) {
@@ -1016,7 +1013,7 @@ impl Shards {
     /// covers.
     ///
     /// # Errors
-    /// [`PollError::MarkerLost`], [`PollError::MarkerExpired`], [`PollError::Stopping`].
+    /// [`PollError::MarkerExpired`], [`PollError::Stopping`].
     pub async fn changes(
         &self,
         partition: PartitionHash,

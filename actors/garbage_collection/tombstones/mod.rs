@@ -6,7 +6,7 @@
 
 mod core;
 
-pub use self::core::{Sweep, SweepPage, TombstoneAges};
+pub(crate) use self::core::{Sweep, TombstoneAges};
 
 use actix::ArbiterHandle;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use troupe_base::job::Progress;
 use troupe_base::limits::{
     TOMBSTONE_PASS_INTERVAL_MS, TOMBSTONE_PASSES_PER_DELAY, TOMBSTONE_PAUSE_FACTOR,
 };
+use troupe_base::process::used_shards;
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::{Removal, Shards};
 use troupe_store::Position;
@@ -73,7 +74,7 @@ async fn pass(
         ..before
     };
 
-    for shard in ShardIndex::all() {
+    for shard in used_shards() {
         progress.shards = Some(shard.index());
         *reported.lock() = progress;
 

@@ -1,4 +1,7 @@
 //! Following all changes of a bucket, through the change logs of the nodes that hold it.
+//!
+//! One task for each watched bucket reads the heads of the nodes' logs into a table of watchers,
+//! and each [`BucketWatch`] reads the parts that concern it.
 
 mod core;
 #[cfg(test)]
@@ -17,16 +20,13 @@ use troupe_base::ids::{BucketId, NodeId, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{
     CHANGE_BYTES_FIXED, CHANGE_LOG_LINGER_S, CHANGE_PAGE_BYTES_MAX, WATCH_CHECK_MS,
 };
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_quorum::ReadError;
 use troupe_quorum::index::read_sets;
 use troupe_quorum::message::{Message, WireWatched, decode};
 use troupe_quorum::router::Router;
 use troupe_quorum::router::signals::Subscriber;
 use troupe_shard::{LogPage, LogPosition};
-
-// Runs a [`WatchTable`]: one task for each watched bucket reads the heads of the nodes' change
-// logs, and each [`BucketWatch`] reads the parts that concern it.
 
 /// One client's watch of a bucket. It names the items that changed, and holds no layout between two
 /// calls.
@@ -48,7 +48,7 @@ pub struct BucketWatch {
 pub(crate) enum WatchStep {
     /// Changes may have been missed. A listing that begins now, together with the later steps,
     /// misses nothing.
-    Reset { is_lost: bool },
+    Reset,
     /// These items changed; there may be none. Read and deliver them, then call
     /// [`BucketWatch::delivered`].
     Changed(BTreeMap<PartitionKey, LoggedItems>),
@@ -110,15 +110,10 @@ enum LogSignals {
 }
 
 impl BucketWatch {
-    fn new(
-        watched: Arc<WatchedBucket>,
-        prefix: String,
-        positions: &[LogPosition],
-        restored_at_ms: u64,
-    ) -> BucketWatch {
+    fn new(watched: Arc<WatchedBucket>, prefix: String, positions: &[LogPosition]) -> BucketWatch {
         let wake = Arc::new(Notify::new());
         let mut state = watched.shared.state();
-        let id = state.table.add(prefix.clone(), positions, restored_at_ms);
+        let id = state.table.add(prefix.clone(), positions);
         state.wakers.insert(id, Arc::clone(&wake));
         drop(state);
         BucketWatch {
@@ -133,12 +128,7 @@ impl BucketWatch {
 
     /// A watch of the same partitions that begins with a reset.
     pub(crate) fn without_positions(&self) -> BucketWatch {
-        BucketWatch::new(
-            Arc::clone(&self.watched),
-            self.prefix.clone(),
-            &[],
-            self.restored_at_ms(),
-        )
+        BucketWatch::new(Arc::clone(&self.watched), self.prefix.clone(), &[])
     }
 
     /// The next step. Changes that were not reported as delivered are returned again.
@@ -154,11 +144,7 @@ impl BucketWatch {
             match plan {
                 WatchPlan::Wait => self.wake.notified().await,
                 WatchPlan::Unavailable => return Err(ReadError::Unavailable),
-                WatchPlan::Reset | WatchPlan::Lost => {
-                    return Ok(WatchStep::Reset {
-                        is_lost: plan == WatchPlan::Lost,
-                    });
-                }
+                WatchPlan::Reset => return Ok(WatchStep::Reset),
                 WatchPlan::Idle => return Ok(WatchStep::Idle),
                 WatchPlan::Read(logs) => break logs,
             }
@@ -194,7 +180,7 @@ impl BucketWatch {
         self.step_bytes = CHANGE_PAGE_BYTES_MAX;
         while changes.is_continuous && !changes.is_caught_up && bytes < bytes_max {
             match self.next_step().await? {
-                WatchStep::Reset { .. } => changes = LoggedChanges::default(),
+                WatchStep::Reset => changes = LoggedChanges::default(),
                 WatchStep::Idle => changes.is_caught_up = true,
                 WatchStep::Changed(changed) => {
                     for (partition, logged) in changed {
@@ -237,7 +223,8 @@ impl BucketWatch {
     ) -> bool {
         let shared = &self.watched.shared;
         let layout = shared.router.layout();
-        if shared.router.is_sole(&layout, shard) || is_on(Mutation::LogPassedWithoutItsReplica) {
+        mutation!(LogPassedWithoutItsReplica => return true);
+        if shared.router.is_sole(&layout, shard) {
             return true;
         }
         let replicas = &layout.read_set(shard).nodes;
@@ -268,11 +255,6 @@ impl BucketWatch {
     /// Where a later watch, at any node, continues this one: about one position for each node.
     pub(crate) fn positions(&self) -> Vec<LogPosition> {
         self.watched.shared.state().table.positions(self.id)
-    }
-
-    /// The latest restore of a node that the watch has accounted for.
-    pub(crate) fn restored_at_ms(&self) -> u64 {
-        self.watched.shared.state().table.restored_at_ms(self.id)
     }
 
     /// Whether every change that was acknowledged before the watch began was delivered.
@@ -313,9 +295,8 @@ impl WatchedBuckets {
         bucket: BucketId,
         prefix: String,
         positions: &[LogPosition],
-        restored_at_ms: u64,
     ) -> BucketWatch {
-        BucketWatch::new(self.join(router, bucket), prefix, positions, restored_at_ms)
+        BucketWatch::new(self.join(router, bucket), prefix, positions)
     }
 
     fn join(&self, router: &Arc<Router>, bucket: BucketId) -> Arc<WatchedBucket> {

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::iter::{once, repeat};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::PAGE_ITEMS_MAX;
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 
 /// Why replicas returned no merged page.
 pub enum PageFailure {
@@ -54,18 +54,16 @@ pub async fn merged_pages(
     let do_all_fit = replies.iter().all(|reply| reply.omitted.is_some());
     let do_omitted_differ = replies
         .iter()
-        .any(|reply| reply.omitted != replies[0].omitted)
-        && !is_on(Mutation::OmittedTombstonesNotCompared);
+        .any(|reply| reply.omitted != replies[0].omitted);
+    mutation!(OmittedTombstonesNotCompared => let do_omitted_differ = false);
     let compared = compare(nodes, request.queries, replies)?;
     let do_listed_differ = compared
         .iter()
         .any(|page| !page.differences.keys.is_empty());
 
-    if do_all_fit
-        && (do_listed_differ || do_omitted_differ)
-        && !is_on(Mutation::DifferencesFetchedFromALaterSnapshot)
-        && let Some(merged) = read_again(router, nodes, request, &compared).await?
-    {
+    let reads_again = do_all_fit && (do_listed_differ || do_omitted_differ);
+    mutation!(DifferencesFetchedFromALaterSnapshot => let reads_again = false);
+    if reads_again && let Some(merged) = read_again(router, nodes, request, &compared).await? {
         return Ok(merged);
     }
 
@@ -327,12 +325,12 @@ async fn ask_all(
 }
 
 /// Resolves to `None` if the replica fails or may not vote.
-fn remote_pages(
-    router: &Router,
+fn remote_pages<'r>(
+    router: &'r Router,
     node: NodeId,
     form: PageForm,
     request: PageRequest<'_>,
-) -> impl Future<Output = Option<PageReply<'static>>> + use<> {
+) -> impl Future<Output = Option<PageReply<'static>>> + use<'r> {
     let message = Message::ItemsPage {
         partition: request.partition.0,
         queries: request.queries.iter().map(WireQuery::of).collect(),
@@ -341,14 +339,15 @@ fn remote_pages(
         form,
     };
     let answer = router.ask(node, &message);
-    async move { decode_pages(&answer.await.ok()?) }
+    async move {
+        let body = answer.await.ok()?;
+        let answer = PageAnswer::decode(&body).ok().filter(|it| it.may_vote)?;
+        router.history().hear(node, answer.progress);
+        open_pages(answer)
+    }
 }
 
-fn decode_pages(body: &[u8]) -> Option<PageReply<'static>> {
-    let answer = PageAnswer::decode(body)
-        .ok()
-        .filter(|answer| answer.may_vote)?;
-
+fn open_pages(answer: PageAnswer<'_>) -> Option<PageReply<'static>> {
     let pages = match answer.rows {
         PageRows::Hashes(pages) => {
             let row = |(key, hash): (&str, WireHash)| (key.to_owned(), hash.0);

@@ -7,6 +7,7 @@ pub mod signals;
 pub use self::calls::{Calls, OutgoingCall};
 
 use self::signals::RemoteSubscriptions;
+use crate::history::History;
 use crate::message::Message;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -36,6 +37,7 @@ pub struct Router {
     runtime: Handle,
     counts: Mutex<ReplicaCounts>,
     calls: Calls,
+    history: Arc<History>,
 }
 
 impl Router {
@@ -45,6 +47,7 @@ impl Router {
         let subscriptions = RemoteSubscriptions::new(Arc::clone(&peers), runtime.clone());
         let calls = Calls::new(shards.random());
         Router {
+            history: Arc::new(History::open(node, shards.clone())),
             node,
             shards,
             peers,
@@ -78,6 +81,10 @@ impl Router {
 
     pub fn counts(&self) -> MutexGuard<'_, ReplicaCounts> {
         lock(&self.counts)
+    }
+
+    pub fn history(&self) -> &Arc<History> {
+        &self.history
     }
 
     pub fn calls(&self) -> &Calls {

@@ -12,6 +12,7 @@ use crate::keys::{buckets, environment, items};
 use crate::memtable::{Memtable, ordered_key};
 use crate::rows::{Keyspace, OwnedRow, RowChange};
 use crate::segments::{SegmentDigests, SummaryChange};
+use crate::timelines::Timelines;
 use crate::tree::{SpaceNeed, Tree};
 use crate::write_set::WriteSet;
 use crate::{CommitError, Epoch, FailureCause, Store, StoreError, StoreSnapshot, Write, summary};
@@ -21,8 +22,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use troupe_base::clock::monotonic_now;
-use troupe_base::coverage;
-use troupe_base::coverage::Situation;
 use troupe_base::format::FormatVersion;
 use troupe_base::limits::{
     BACK_PRESSURE_MS_MAX, CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS,
@@ -31,7 +30,7 @@ use troupe_base::limits::{
     CHECKPOINT_STEP_ROWS, DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS,
     RELAXED_SYNC_INTERVAL_MS, SUMMARY_STEP_ROWS,
 };
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 
 /// A journal and memtables in front of a tree.
 #[derive(Debug)]
@@ -42,6 +41,7 @@ pub struct JournalledStore<T, F> {
     /// The memtables as published to readers.
     tables: ArcSwap<Memtables>,
     digests: SegmentDigests,
+    timelines: Timelines,
     free_bytes: AtomicU64,
     outcome_bytes: AtomicU64,
     /// Held while the journal is written and synced.
@@ -182,6 +182,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                 generation: 0,
             }),
             digests: SegmentDigests::default(),
+            timelines: Timelines::default(),
             progress: Mutex::new(writer.progress()),
             writer: Mutex::new(writer),
             syncing: Mutex::new(()),
@@ -196,13 +197,15 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         store.load_shard_sums()?;
         store.load_summary()?;
         store.restore_buckets()?;
+        store.timelines.load(&store.snapshot()?)?;
         Ok(store)
     }
 
     /// Replaces [`DELETED_RUN_ROWS_MIN`], so that tests with few items have runs. `rows_min` is at
     /// least one, and the same at every opening of a store.
     #[must_use]
-    pub fn with_deleted_run_rows_min(self, rows_min: usize) -> JournalledStore<T, F> {
+    #[cfg(test)]
+    pub(crate) fn with_deleted_run_rows_min(self, rows_min: usize) -> JournalledStore<T, F> {
         JournalledStore {
             deleted_run_rows_min: rows_min,
             ..self
@@ -293,13 +296,6 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
     }
 
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
-        if is_on(Mutation::BatchSplitOverTransactions) {
-            let writes: Vec<&Write> = writes.collect();
-            let (first, rest) = writes.split_at(writes.len() / 2);
-            return [first, rest]
-                .iter()
-                .try_for_each(|part| self.commit_group(&mut part.iter().copied()));
-        }
         self.commit_group(writes)
     }
 
@@ -334,6 +330,10 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
         &self.digests
     }
 
+    fn timelines(&self) -> &Timelines {
+        &self.timelines
+    }
+
     fn epoch(&self) -> Epoch {
         self.tree.epoch()
     }
@@ -360,8 +360,17 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
         // Only commits change rows, so what is read here stays valid while `committing` is held.
         let snapshot = self.snapshot()?;
-        let rows = WriteSet::of(&group, &snapshot, &self.digests)?;
+        let mut rows = WriteSet::of(&group, &snapshot, &self.digests)?;
         drop(snapshot);
+
+        let change = self.timelines.next_change(&group);
+        rows.push_history(&group, change);
+        let record_change = || {
+            if let Some(change) = change {
+                self.timelines.committed(change);
+            }
+        };
+
         let summary = (!rows.summary().is_empty()).then(|| encode_change(rows.summary()));
         let summary = summary.as_deref().map(|value| RowChange {
             keyspace: Keyspace::Environment,
@@ -379,16 +388,16 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
         let rows_bytes = journalled().map(|row| row_bytes(&row)).sum();
         if record::padded_bytes(rows_bytes) as u64 > self.writer().journal.capacity() / 2 {
-            coverage::reach(Situation::GroupBypassesJournal);
-            return self.commit_to_tree(&rows);
+            return self.commit_to_tree(&rows).inspect(|()| record_change());
         }
 
         let mut record = RecordBuilder::with_capacity(rows_bytes).in_format(*format);
         journalled().for_each(|row| record.push(&row));
         let mut writer = self.wait_for_space(rows_bytes)?;
         let record = self.append(&mut writer, record, rows_bytes)?;
+        // Before any snapshot has the rows, so that a stamp covers what was read before it.
+        record_change();
 
-        // The record is in the journal, so readers may see its rows.
         if writer.active.is_empty() {
             writer.active_since = Some(monotonic_now());
         }
@@ -457,9 +466,11 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             Err(error) => return Err(writer.mark_broken(FailureCause::Journal(error))),
         };
         if self.durability == Durability::Commit {
-            if is_on(Mutation::AcknowledgedBeforeTheSync) {
+            mutation!(AcknowledgedBeforeTheSync => {
                 writer.journal.synced(stamp.sequence);
-            } else if let Err(error) = writer.journal.file().sync() {
+                return Ok(bytes[..HEAD_BYTES + rows_bytes].into());
+            });
+            if let Err(error) = writer.journal.file().sync() {
                 return Err(writer.mark_broken(FailureCause::Journal(error)));
             }
             writer.journal.synced(stamp.sequence);
@@ -529,7 +540,6 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                     .wait(writer)
                     .unwrap_or_else(PoisonError::into_inner);
             } else {
-                coverage::reach(Situation::CommitForcesCheckpoint);
                 drop(writer);
                 self.checkpoint()?;
                 writer = self.writer();
@@ -630,9 +640,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             },
         };
         self.sync_before(checkpoint)?;
-        if is_on(Mutation::JournalReusedBeforeTheCheckpoint) {
+        mutation!(JournalReusedBeforeTheCheckpoint => {
             self.writer().journal.release(checkpoint.head);
-        }
+        });
         let (rows, is_table_done) =
             next_rows(&checkpoint.table, checkpoint.done.as_deref(), rows_max);
 
