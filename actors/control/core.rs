@@ -905,13 +905,13 @@ impl ControlCore {
     }
 
     // ---- Joining a cluster ----
-    //
-    // A node without a cluster that meets one drops its own rows, which no cluster ever agreed on,
-    // and takes the cluster's state. A new or wiped machine therefore adds nothing to the cluster's
-    // state.
 
     /// Checks the sender's cluster before a message is handled. Returns `false` if the message must
     /// be ignored.
+    ///
+    /// A node without a cluster that meets one drops its own rows, which no cluster ever agreed on,
+    /// and takes the cluster's state. A new or wiped machine therefore adds nothing to the
+    /// cluster's state.
     fn check_cluster(&mut self, from: NodeId, envelope: &Envelope) -> bool {
         match (self.durable.cluster(), envelope.cluster) {
             (Some(mine), Some(theirs)) if mine != theirs => {

@@ -132,6 +132,8 @@ impl Engine {
         } = transport;
         let node = own.node;
         let mut rng = StdRng::from_seed(settings.seed);
+
+        // No timeline is resumed: after a rollback its positions would be used twice.
         stores
             .store
             .timelines()
@@ -176,6 +178,7 @@ impl Engine {
             Arc::clone(&peers),
             current_layout(&control),
         );
+
         let verdict = incarnation.handle();
         let data_loss = DataLossStatus::new(
             Arc::clone(replicas.router()),

@@ -141,10 +141,12 @@ impl Repairs {
             RepairCommand::Resume => progress.state = RepairState::Running,
             RepairCommand::Cancel => progress.state = RepairState::Idle,
         }
+
         let text = progress.to_text();
         let is_running = progress.state == RepairState::Running;
         // Reports read the progress, and the rest waits for the disk.
         drop(progress);
+
         if (kind, command) == (RepairKind::Compact, RepairCommand::Cancel) {
             self.0.parts.store.tree().stop_compaction();
         }
@@ -180,18 +182,18 @@ impl Repairs {
             progress.run += 1;
             progress.run
         };
+
         let mut copied = 0;
         self.0.parts.runtime.spawn(job::repeat(async move || {
             let inner = Arc::clone(&shared);
-            match blocking::run(move || {
+            let pass = move || {
                 RepairRun {
                     copied,
                     ..RepairRun::new(&inner, run)
                 }
                 .pass()
-            })
-            .await
-            {
+            };
+            match blocking::run(pass).await {
                 Ok(so_far) => copied = so_far?,
                 Err(error) => {
                     let mut progress = shared.progress.lock();
@@ -257,6 +259,8 @@ impl RepairRun<'_> {
                 RepairKind::Compact => self.compact(),
                 _ => ShardIndex::new(done).map(|shard| self.shard(kind, shard)),
             };
+
+            // An operator may have paused, cancelled or restarted the repair meanwhile.
             let mut progress = self.shared.progress.lock();
             if progress.run != self.run || progress.state != RepairState::Running {
                 return None;
@@ -289,6 +293,7 @@ impl RepairRun<'_> {
                     progress.state = RepairState::Idle;
                 }
             }
+
             let is_over = progress.state == RepairState::Idle;
             let text = progress.to_text();
             drop(progress);
@@ -367,6 +372,7 @@ impl RepairRun<'_> {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         runtime.block_on(shards.verify_rows(partition.shard(), SegmentSet::of([partition])));
+
         let mut replaced: Vec<SortKey> = Vec::new();
         loop {
             let audit = match self.audit(store, partition)? {
@@ -374,6 +380,7 @@ impl RepairRun<'_> {
                 ControlFlow::Continue(None) => return Ok(ControlFlow::Continue(())),
                 ControlFlow::Break(()) => return Ok(ControlFlow::Break(())),
             };
+
             if replaced.is_empty() {
                 let names = &audit.stored.partition;
                 replaced.clone_from(&audit.damaged);
@@ -383,6 +390,7 @@ impl RepairRun<'_> {
                     continue;
                 }
             }
+
             if let Some(write) = audit.correction() {
                 let lacks_rows = store
                     .snapshot()
@@ -419,6 +427,7 @@ impl RepairRun<'_> {
                     break;
                 }
             }
+
             if audit.is_consistent() {
                 return Ok(ControlFlow::Continue(audit.finish()));
             }
@@ -435,19 +444,16 @@ impl RepairRun<'_> {
     ) -> bool {
         let outcome = match kind {
             RepairKind::Scrub => {
-                let replaced = self
-                    .shared
-                    .parts
-                    .replicas
-                    .replace_damaged_row(partition, sort_key);
-                self.shared
-                    .parts
+                let parts = &self.shared.parts;
+                let replaced = parts.replicas.replace_damaged_row(partition, sort_key);
+                parts
                     .runtime
                     .block_on(replaced)
                     .map_err(|error| error.to_string())
             }
             RepairKind::Recount | RepairKind::Compact => Err("a scrub replaces it".to_owned()),
         };
+
         let Partition { bucket, key, .. } = partition;
         let name = format!(
             "item {:?} of partition {:?} in bucket {bucket}",
@@ -645,6 +651,7 @@ impl RepairProgress {
         let [shards, damaged, replaced, corrected] = *numbers else {
             return None;
         };
+
         let kind = [RepairKind::Scrub, RepairKind::Recount, RepairKind::Compact]
             .into_iter()
             .find(|known| known.to_string() == *kind)?;
@@ -656,6 +663,7 @@ impl RepairProgress {
         let shards = usize::try_from(shards)
             .ok()
             .filter(|shards| *shards <= SHARD_COUNT)?;
+
         Some(RepairProgress {
             shards,
             damaged,

@@ -67,6 +67,8 @@ impl PartitionAudit {
                 is_done: true,
             });
         };
+
+        // Each step has its own snapshot, so a write may lie between two steps.
         let state = stored.state;
         let audit = self.audit.get_or_insert_with(|| AuditReport {
             stored,
@@ -74,6 +76,7 @@ impl PartitionAudit {
             damaged: Vec::new(),
         });
         self.has_changed |= audit.stored.state != state;
+
         let mut bytes = 0;
         let mut last = None;
         let mut unreadable = None;
@@ -103,6 +106,7 @@ impl PartitionAudit {
         if let Some(error) = unreadable {
             return Err(error);
         }
+
         if let Some(last) = last {
             self.range.pass(&last);
         }

@@ -131,6 +131,8 @@ impl WatchTable {
         };
         let before = source.head.replace(page.reached);
         let was_reachable = source.is_reachable.replace(true) == Some(true);
+
+        // After a gap in the log, any prefix may have changed.
         let concerned: BTreeSet<WatcherId> = if page.is_continuous {
             let keys: BTreeSet<&str> = page.changes.iter().map(|(key, _)| key.as_str()).collect();
             let prefixes = keys
@@ -144,6 +146,7 @@ impl WatchTable {
         } else {
             self.watchers.keys().copied().collect()
         };
+
         for id in &concerned {
             let Some(watcher) = self.watchers.get_mut(id) else {
                 continue;
@@ -160,9 +163,11 @@ impl WatchTable {
                 self.unlist(*id);
             }
         }
+
         if was_reachable {
             return concerned.into_iter().collect();
         }
+
         // A delivery that failed with the link says nothing about the replica.
         let cursors = self
             .watchers
@@ -184,13 +189,14 @@ impl WatchTable {
 
     /// The watcher's next step. It must have finished or abandoned the previous one.
     pub(crate) fn plan(&mut self, id: WatcherId) -> WatchPlan {
-        if self
+        let is_any_untried = self
             .sources
             .values()
-            .any(|source| source.is_reachable.is_none())
-        {
+            .any(|source| source.is_reachable.is_none());
+        if is_any_untried {
             return WatchPlan::Wait;
         }
+
         let known = self.known_heads();
         let reachable = self
             .sources
@@ -199,6 +205,7 @@ impl WatchTable {
         let heads: BTreeMap<NodeId, LogPosition> = reachable
             .filter_map(|(node, source)| Some((*node, source.head?)))
             .collect();
+        // Whether the reachable logs that count make a quorum of every replica set.
         let covers = |counts: &dyn Fn(&LogPosition) -> bool| {
             let counts = |node: &&NodeId| heads.get(node).is_some_and(counts);
             self.sets
@@ -225,6 +232,7 @@ impl WatchTable {
         }
         watcher.forget_ended(&known, self.sources.len() - heads.len());
         watcher.admit(&known, &heads);
+
         let behind = heads.iter().filter_map(|(node, head)| {
             let cursor = watcher
                 .cursors
@@ -259,6 +267,7 @@ impl WatchTable {
         let Some(watcher) = self.watchers.get_mut(&id) else {
             return;
         };
+
         if !page.is_continuous {
             watcher.cursors.remove(&from.log);
         } else if let Some(cursor) = watcher.cursors.get_mut(&from.log) {
@@ -364,6 +373,8 @@ impl Watcher {
                 }
             }
         }
+
+        // The new logs count only once the reachable old ones have been read to their ends.
         let mut cursors = reachable
             .values()
             .filter_map(|head| self.cursors.get(&head.log));

@@ -149,13 +149,16 @@ impl BucketWatch {
                 WatchPlan::Read(logs) => break logs,
             }
         };
+
         let bytes_max = self.step_bytes / logs.len();
         let reads = logs
             .iter()
             .map(|(node, from)| shared.read(*node, Some(*from), &self.prefix, bytes_max));
         let pages: Option<Vec<LogPage>> = join_all(reads).await.into_iter().collect();
+
         let mut changed: BTreeMap<PartitionKey, LoggedItems> = BTreeMap::new();
         for ((node, from), mut page) in logs.into_iter().zip(pages.ok_or(ReadError::Unavailable)?) {
+            // The more changes a watch finds, the larger its next step may be.
             self.step_bytes = CHANGE_PAGE_BYTES_MAX
                 .min(self.step_bytes + page.changes.len() * CHANGE_BYTES_FIXED);
             for (partition_key, sort_key) in std::mem::take(&mut page.changes) {
@@ -178,6 +181,7 @@ impl BucketWatch {
         };
         let mut bytes = 0;
         self.step_bytes = CHANGE_PAGE_BYTES_MAX;
+
         while changes.is_continuous && !changes.is_caught_up && bytes < bytes_max {
             match self.next_step().await? {
                 WatchStep::Reset => changes = LoggedChanges::default(),
@@ -197,6 +201,7 @@ impl BucketWatch {
                 }
             }
         }
+
         let positions = self.positions();
         let state = self.watched.shared.state();
         let of_node = |node: &NodeId| {
@@ -396,6 +401,7 @@ impl Shared {
                 .change_logs()
                 .read(self.bucket, from, prefix, bytes_max);
         }
+
         let bytes_max = u32::try_from(bytes_max).ok()?;
         let answer = self.router.ask(
             node,

@@ -89,6 +89,7 @@ impl BucketListing {
         if let Some(changes) = self.reading.take().or_else(|| self.ahead.remove(first)) {
             return Ok(changes);
         }
+
         let next = self.next.iter().take(WATCH_PARTITIONS_AHEAD);
         let bytes_max = PAGE_BYTES_MAX / next.len().max(1);
         let begin = async |partition: &Partition| {
@@ -98,6 +99,7 @@ impl BucketListing {
             changes.read_ahead(bytes_max).await;
             Ok::<_, ReadError>((partition.clone(), changes))
         };
+
         let others = next
             .skip(1)
             .filter(|partition| !self.ahead.contains_key(partition));
@@ -128,6 +130,7 @@ impl BucketFeed {
         } else {
             BucketPosition::default()
         };
+
         let listing = |upto: (String, Option<SortKey>)| {
             let begun = PartitionKey::new(&upto.0).ok().filter(|_| upto.1.is_some());
             let next = begun
@@ -175,18 +178,20 @@ impl BucketFeed {
         item_bytes_max: usize,
         emit: EmitEvent<'_, BucketPosition>,
     ) -> Result<bool, ReadError> {
-        if self.changed.is_none() && !(self.is_listings_turn && self.listing.is_some()) {
+        // During a listing, its pages take turns with the steps through the logs.
+        let lists_next = self.is_listings_turn && self.listing.is_some();
+        if self.changed.is_none() && !lists_next {
             let step = self.watch.next_step().await?;
             self.check_stamp(&step).await?;
 
-            if self.listing.is_none()
-                && self.watch.is_caught_up()
-                && std::mem::take(&mut self.owes_ready)
-            {
+            let is_ready = self.listing.is_none() && self.watch.is_caught_up();
+            if is_ready && self.owes_ready {
+                self.owes_ready = false;
                 emit(FeedEvent::Ready);
                 self.emitted = None;
                 self.emit_position(emit);
             }
+
             match step {
                 WatchStep::Reset => {
                     let reason = std::mem::replace(&mut self.next_reset, ResetReason::Expired);
@@ -201,11 +206,13 @@ impl BucketFeed {
                         .into_iter()
                         .filter_map(|(key, items)| Some((self.partition(key)?, items)));
                     let keys: BTreeMap<_, _> = keys.collect();
+                    // A page that was read ahead may be older than these changes.
                     if let Some(listing) = &mut self.listing {
                         listing
                             .ahead
                             .retain(|partition, _| !keys.contains_key(partition));
                     }
+
                     self.changed = Some(ChangedItems {
                         keys,
                         reading: VecDeque::new(),
@@ -222,6 +229,7 @@ impl BucketFeed {
                 }
             }
         }
+
         match self.changed {
             Some(_) => self.emit_changed(item_bytes_max, emit).await?,
             None => self.emit_listed(item_bytes_max, emit).await?,
@@ -268,6 +276,7 @@ impl BucketFeed {
         let Some(changed) = &mut self.changed else {
             return Ok(());
         };
+
         if changed.reading.is_empty() {
             let next = changed.keys.iter().take(WATCH_PARTITIONS_AHEAD);
             let reads = next.map(|(partition, logged)| {
@@ -286,6 +295,7 @@ impl BucketFeed {
                 .reading
                 .extend(reads.into_iter().map(|changes| (changes, 0)));
         }
+
         if let Some((partition, logged)) = changed.keys.first_key_value() {
             let (mut changes, mut found) =
                 changed.reading.pop_front().ok_or(ReadError::Unavailable)?;
@@ -300,6 +310,7 @@ impl BucketFeed {
                 }
                 PagePart::Item(..) | PagePart::Marker(_) => {}
             };
+
             let is_one_gone = match changes
                 .next_page(&mut self.stamps, item_bytes_max, &mut on_part)
                 .await
@@ -315,10 +326,11 @@ impl BucketFeed {
                     return Err(error);
                 }
             };
-            if !self
-                .watch
-                .confirm_readers(partition.shard(), logged, &changes.readers())
-            {
+
+            let is_confirmed =
+                self.watch
+                    .confirm_readers(partition.shard(), logged, &changes.readers());
+            if !is_confirmed {
                 self.changed = None;
                 self.is_listings_turn = true;
                 return Ok(());
@@ -328,6 +340,7 @@ impl BucketFeed {
             }
             changed.keys.pop_first();
         }
+
         if changed.keys.is_empty() {
             self.watch.delivered();
             self.changed = None;
@@ -360,6 +373,7 @@ impl BucketFeed {
             self.is_listings_turn = false;
             return Ok(());
         };
+
         let mut changes = listing.take_read(&self.router, &partition).await?;
         let mut on_part = |part: PagePart<'_>| match part {
             PagePart::Stamp(stamp) => {
@@ -382,6 +396,7 @@ impl BucketFeed {
         let is_last = changes
             .next_page(&mut self.stamps, item_bytes_max, &mut on_part)
             .await;
+
         if matches!(is_last, Ok(false) | Err(ReadError::TooLarge(_))) {
             listing.reading = Some(changes);
         }
@@ -483,6 +498,7 @@ impl Feed for BucketFeed {
             .iter()
             .flat_map(|listing| &listing.next)
             .map(|partition| partition.key.as_str());
+
         let reads = self
             .changed
             .iter()

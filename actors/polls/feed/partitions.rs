@@ -108,6 +108,7 @@ impl WatchedPartition {
             self.subscribed =
                 Some(ReadSetSubscription::new(router, layout_changes.clone(), &watched).await?);
         }
+
         let PartitionPosition {
             stage,
             seen,
@@ -128,6 +129,7 @@ impl WatchedPartition {
         let began = router.shards().time().now().earliest;
         let mut changes = ChangePages::new(router, &self.partition, rest, seen).await?;
         changes.read_ahead(bytes_max).await;
+
         let is_continued = unfinished.is_some();
         self.reading = Some(Box::new(Reading {
             changes,
@@ -235,6 +237,7 @@ impl PartitionsFeed {
         if self.partitions[at].reading.is_none() {
             self.begin().await?;
         }
+
         let mut reading = self.partitions[at]
             .reading
             .take()
@@ -319,6 +322,7 @@ impl PartitionsFeed {
         let rest = keys_after(after.as_ref());
         let mut items =
             ChangePages::new(&self.router, &partition, rest, SeenMarker::default()).await?;
+
         let mut kept = Vec::new();
         let mut upto = None;
         while upto.is_none() {
@@ -413,6 +417,8 @@ impl PartitionsFeed {
             watched.is_due = true;
             is_woken.set(true);
         });
+
+        // Polls every wait, and ends as soon as one of them has ended.
         let mut waits = pin!(join_all(waits));
         std::future::poll_fn(|context| {
             let _ = waits.as_mut().poll(context);
@@ -434,13 +440,11 @@ impl Feed for PartitionsFeed {
         item_bytes_max: usize,
         emit: EmitEvent<'_, PartitionPositions>,
     ) -> Result<bool, ReadError> {
-        if self
-            .partitions
-            .iter()
-            .all(|watched| watched.position.stage == Stage::Unknown)
-        {
+        let is_unknown = |watched: &WatchedPartition| watched.position.stage == Stage::Unknown;
+        if self.partitions.iter().all(is_unknown) {
             self.reset(None, ResetReason::New, emit);
         }
+
         if let Some(at) = self.first_due() {
             let done = match self.partitions[at].position.stage.clone() {
                 Stage::Pruning(_) if !self.partitions[at].is_due && !self.prunes => {
@@ -467,9 +471,11 @@ impl Feed for PartitionsFeed {
                 done => done?,
             }
         }
+
         if self.first_due().is_some() {
             return Ok(false);
         }
+
         if std::mem::take(&mut self.owes_ready) {
             emit(FeedEvent::Ready);
         }

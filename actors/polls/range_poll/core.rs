@@ -272,10 +272,12 @@ impl ChangesRead {
                 if self.has_missed(&read, &lists) && may_expire {
                     return vec![Effect::Expired];
                 }
+
                 let candidates = self.seen_of(&read, &lists);
                 if candidates.is_empty() {
                     return self.decide(&lists, read);
                 }
+
                 // A replica may have received its state after it listed its changes. Then it is no
                 // evidence that the client has seen the state, so the replicas are asked again.
                 let witnesses = self
@@ -316,6 +318,7 @@ impl ChangesRead {
                     list.keys
                         .extend(later.into_iter().flat_map(|later| later.keys));
                 }
+
                 self.decide(&lists, read)
             }
             (Phase::Storing { page, holders }, Event::Repaired(stored)) => {
@@ -327,6 +330,7 @@ impl ChangesRead {
                 }
                 vec![Effect::Unavailable]
             }
+            // An event that the phase does not wait for changes nothing.
             (phase, Event::Listed(_) | Event::Read(_) | Event::Repaired(_)) => {
                 self.phase = phase;
                 Vec::new()
@@ -354,6 +358,7 @@ impl ChangesRead {
             };
             lists.push(list);
         }
+
         let (keys, upto) = changed_anywhere(&lists);
         if keys.is_empty() {
             return vec![self.emit_upto(Vec::new(), upto)];
@@ -401,17 +406,14 @@ impl ChangesRead {
             }
             .hashes_of(keys)
         });
-        for replica in self
-            .replicas
-            .iter()
-            .skip(1)
-            .filter(|replica| has_hashes(replica, keys))
-        {
-            if keys
+
+        let others = self.replicas.iter().skip(1);
+        for replica in others.filter(|replica| has_hashes(replica, keys)) {
+            let differs = keys
                 .iter()
                 .zip(merged.iter())
-                .any(|(key, hash)| replica.hashes.get(key.as_str()) != Some(hash))
-            {
+                .any(|(key, hash)| replica.hashes.get(key.as_str()) != Some(hash));
+            if differs {
                 return false;
             }
             read.hashes.push((replica.node, replica.hashes.clone()));
@@ -460,6 +462,8 @@ impl ChangesRead {
                 .map(|(node, _)| *node)
                 .collect()
         };
+
+        // The page waits until enough replicas hold each of its items.
         let mut effects = Vec::new();
         let mut awaited = Vec::new();
         let mut unsafe_keys = BTreeSet::new();
@@ -481,6 +485,8 @@ impl ChangesRead {
                 awaited.push(held);
             }
         }
+
+        // Other differences are repaired without delaying the page.
         for row in read
             .differing
             .iter()
@@ -497,6 +503,7 @@ impl ChangesRead {
         if !later.is_empty() {
             effects.push(Effect::RepairLater(later.into_iter().collect()));
         }
+
         let upto = read.upto;
         if awaited.is_empty() {
             effects.push(self.emit_upto(unseen, upto));

@@ -153,6 +153,7 @@ impl ChangePages {
         let shard = partition.shard();
         let rest = KeyRange::all();
         let seen = SeenMarker::default();
+
         let state = if router.is_sole(&layout, shard) {
             let since = Since::Recent(keys.iter().cloned().collect());
             let changes = Changes {
@@ -170,6 +171,7 @@ impl ChangePages {
             if nodes.len() < quorum {
                 return Err(ReadError::Unavailable);
             }
+
             let since = RowsSince::Recent(keys.iter().map(|key| key.as_str().to_owned()).collect());
             let replicas = nodes
                 .into_iter()
@@ -271,6 +273,7 @@ impl ChangePages {
             has_emitted_marker,
             ahead,
         } = self;
+
         // Held until the page is read.
         let layout = router.layout();
         loop {
@@ -295,6 +298,7 @@ impl ChangePages {
                         rest.pass(key);
                         emit(PagePart::Item(key, item));
                     };
+
                     let items = &mut reader.items;
                     let hash = partition.hash;
                     items.set_time(shards.time().now());
@@ -306,10 +310,12 @@ impl ChangePages {
                         budget,
                         on_item,
                     )?;
+
                     marker.into_iter().for_each(emit);
                     *has_emitted_marker = true;
                     return Ok(progress != ReadProgress::More);
                 }
+                // The shard has gained replicas since the read began.
                 State::Sole { rest, seen, .. } => {
                     let read = Box::pin(start(
                         router,
@@ -327,6 +333,7 @@ impl ChangePages {
                     if ahead.is_none() {
                         read.move_to(PollQuorums::of(&layout, partition.shard()));
                     }
+
                     let limits = PageLimits {
                         item_bytes_max,
                         ..PageLimits::default()
@@ -339,15 +346,16 @@ impl ChangePages {
                     emit(PagePart::Stamp(&stamp));
 
                     let now = router.shards().time().now();
-                    page.items
-                        .iter_mut()
-                        .for_each(|(_, item)| _ = item.expire(now));
+                    for (_, item) in &mut page.items {
+                        _ = item.expire(now);
+                    }
+
                     if !std::mem::replace(has_emitted_marker, true) {
                         emit(PagePart::Marker(&read.marker()));
                     }
-                    page.items
-                        .iter()
-                        .for_each(|(key, item)| emit(PagePart::Item(key, item)));
+                    for (key, item) in &page.items {
+                        emit(PagePart::Item(key, item));
+                    }
                     return Ok(page.is_last);
                 }
             }
@@ -372,6 +380,8 @@ async fn start(
     let wanted = quorums.read.repair_quorum;
     let has_own = || nodes.contains(&own) && router.shards().may_read(shard);
     let remote = || nodes.iter().copied().filter(|node| *node != own);
+
+    // The other replicas may wait for a change that this one has already.
     // A wait can save two round trips to the nearest replica, and may take one.
     let round_trip_us = remote()
         .next()
@@ -386,6 +396,8 @@ async fn start(
         hash: *hash,
         wait_ms,
     });
+
+    // All replicas are asked. After the hedge delay, a repair quorum is enough.
     let mut pending: FuturesUnordered<_> = remote()
         .map(|node| remote_changes(router, node, partition, &range, &seen, awaited))
         .collect();
@@ -399,6 +411,7 @@ async fn start(
             () = &mut hedge_delay, if !is_late => is_late = true,
         }
     }
+
     // This node's replica reports last, so that it has the writes that the others have reported.
     if has_own() {
         let changes = router
@@ -411,12 +424,8 @@ async fn start(
     if replicas.len() < needed {
         return Err(ReadError::Unavailable);
     }
-    Ok(Box::new(ChangesRead::new(
-        range,
-        seen,
-        replicas.into_iter().collect::<Result<_, _>>()?,
-        quorums,
-    )))
+    let replicas = replicas.into_iter().collect::<Result<_, _>>()?;
+    Ok(Box::new(ChangesRead::new(range, seen, replicas, quorums)))
 }
 
 /// An item that has changed at this node's replica since `seen`, and its state hash.
@@ -465,6 +474,7 @@ fn remote_changes<'r>(
             awaited,
         },
     );
+
     async move {
         let body = answer.await.ok()?;
         let answer = ChangesAnswer::decode(&body)
@@ -519,6 +529,7 @@ async fn quorum_page(
                     Event::Repaired(store_page(router, partition, read, &repairs).await)
                 }
                 Effect::RepairLater(repairs) => {
+                    // The repairs go on without their handles.
                     drop(repair(router, partition, &repairs));
                     continue;
                 }
@@ -543,6 +554,7 @@ async fn changed_keys(
             .await
             .ok();
     }
+
     let partition = partition.hash.0;
     let selection = WireSelection::of(selection);
     let body = router
@@ -556,6 +568,7 @@ async fn changed_keys(
         )
         .await
         .ok()?;
+
     let answer = ChangedKeysAnswer::decode(&body).ok()?;
     let keys = answer.keys.into_iter().map(str::to_owned).collect();
     Some(ChangedKeys {
@@ -578,6 +591,7 @@ async fn read_items(
         queries,
         limits,
     };
+
     let MergedPages {
         mut pages, hashes, ..
     } = merged_pages(router, nodes, request, true).await?;
@@ -607,14 +621,18 @@ async fn store_page(
     let mut stored = BTreeSet::new();
     let mut stand_ins = read.stand_ins();
     let mut hedge_delay = std::pin::pin!(tokio::time::sleep(router.hedge_delay(&read.readers())));
+
     while !read.is_repaired(&stored) {
         tokio::select! {
             biased;
             Some(outcome) = pending.next() => stored.extend(outcome.ok().flatten()),
             () = &mut hedge_delay, if !stand_ins.is_empty() => {
-                let states: BTreeMap<_, _> = repairs.iter().flat_map(|(_, states)| states.clone()).collect();
+                // A replica is slow. What the stand-ins lack is unknown, so they get every state.
+                let all = repairs.iter().flat_map(|(_, states)| states.clone());
+                let states: BTreeMap<_, _> = all.collect();
                 let states = Vec::from_iter(states);
-                let whole: Vec<_> = stand_ins.drain(..).map(|node| (node, states.clone())).collect();
+                let for_node = |node: NodeId| (node, states.clone());
+                let whole: Vec<_> = stand_ins.drain(..).map(for_node).collect();
                 pending.extend(repair(router, partition, &whole));
             }
             else => break,

@@ -74,6 +74,7 @@ pub(super) async fn wait_for_changes(
     let mut response = None;
     let mut readers = Vec::new();
     let mut expiry = None;
+
     loop {
         let event = match (effect, &mut subscribed) {
             (Effect::Subscribe, _) | (Effect::Read | Effect::Wait, None) => {
@@ -116,6 +117,7 @@ pub(super) async fn wait_for_changes(
                 return Ok(response.unwrap_or_else(|| HttpResponse::NotModified().finish()));
             }
         };
+
         // Effects run one at a time, so the core always has a next one.
         effect = poll.step(event).unwrap_or(Effect::Wait);
     }

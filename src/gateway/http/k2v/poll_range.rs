@@ -41,6 +41,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     } = request
         .parse(move |body, _| parse_poll_range(body, &polled, &key))
         .await?;
+
     let replicas = service.readers(request)?;
     let memory = service.response_budget(request);
     let terms = PollTerms::new(
@@ -49,6 +50,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         Watched::Range(partition.hash, range.clone()),
         timeout,
     );
+
     Outcome::later(async move {
         // A read that finds nothing new moves it on, so that the next read need not compare the
         // same items again.
@@ -183,6 +185,7 @@ impl Pages for ChangedItems {
             has_items,
             marker,
         } = self;
+
         let mut emit = |change: RangeChange<'_>| match change {
             RangeChange::Marker(next) => {
                 *marker = next.issued_at(*issued);
@@ -206,6 +209,7 @@ impl Pages for ChangedItems {
                 );
             }
         };
+
         if !changes.next_page(item_bytes_max, &mut emit).await? {
             return Ok(PageEnd::More);
         }

@@ -8,10 +8,11 @@
 //! An id has one log for each node, whatever the size of the bucket. Offsets count the writes of
 //! all users, so they are encrypted, and the nonce hides whether they have changed.
 
+use super::event_text::{push_event, push_id};
 use super::id_parts::{
     decode_key, decode_sort_key, encode_sort_key, open_stamps, scope, seal_stamp,
 };
-use super::stream::{Render, Rendered, push_event, push_id};
+use super::stream::{Render, Rendered};
 use crate::http::k2v::service::{Admitted, Service};
 use crate::http::limits::{WATCH_LOGS_MAX, WATCH_LOGS_PER_SEAL, WATCH_SENT_ITEMS};
 use base64::Engine;
@@ -70,6 +71,7 @@ impl Render for BucketEvents {
         let start = out.len();
         push_event(out, &event, &self.ids.tokens);
         self.owes_id |= out.len() > start;
+
         match event {
             // An item is not sent again in the same state: every replica logs a write, at its own
             // time.
@@ -78,7 +80,10 @@ impl Render for BucketEvents {
                 let slot =
                     self.hasher.hash_one((partition.hash, sort_key)) as usize % WATCH_SENT_ITEMS;
                 let event = self.hasher.hash_one(&out[start..]);
-                if std::mem::replace(&mut self.sent[slot], event) == event {
+                let is_repeated = self.sent[slot] == event;
+                self.sent[slot] = event;
+
+                if is_repeated {
                     out.truncate(start);
                 } else if std::mem::take(&mut self.is_id_stale) {
                     let item = out.split_off(start);

@@ -11,8 +11,9 @@
 //! list changes. Ids can be joined. A partition then has the first of its positions, and the stamps
 //! of all of them.
 
+use super::event_text::{push_event, push_id};
 use super::id_parts::{decode_sort_key, encode_sort_key, open_stamps, scope, seal_stamp};
-use super::stream::{Render, Rendered, push_event, push_id};
+use super::stream::{Render, Rendered};
 use crate::http::k2v::service::{Admitted, Service};
 use crate::http::limits::WATCH_ID_PARTS_MAX;
 use troupe_base::ids::{BucketId, Partition, PartitionHash};

@@ -5,6 +5,8 @@
 //! sends those at the client's pace.
 
 mod bucket;
+mod event_text;
+mod fan_out;
 mod id_parts;
 mod list;
 mod stream;
@@ -35,6 +37,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     } else {
         WatchQuery::from_url(&request.query)?
     };
+
     // A browser keeps its URL when it reconnects, so the header is the newer of the two.
     let header = request
         .head
@@ -60,9 +63,9 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         .iter()
         .map(|key| request.grant.partition(key.as_str()))
         .collect::<Result<_, _>>()?;
-    partitions
-        .iter()
-        .for_each(|partition| request.count(Some(partition)));
+    for partition in &partitions {
+        request.count(Some(partition));
+    }
 
     // A long list takes as much memory as several polls, and counts as so many.
     let bytes: usize = partitions
@@ -71,11 +74,8 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         .sum();
     let share = request.grant.weigh(bytes / UNCOUNTED_BYTES_MAX)?;
     let source = ListEventIds::resume(service, request, partitions, last_id, query.prune);
-    Ok(Outcome::Now(
-        share
-            .into_iter()
-            .fold(stream::respond(service, request, source), hold),
-    ))
+    let response = stream::respond(service, request, source);
+    Ok(Outcome::Now(share.into_iter().fold(response, hold)))
 }
 
 /// What to follow. Unknown fields are refused: a misspelt one would follow the whole bucket.

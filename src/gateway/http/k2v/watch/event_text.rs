@@ -1,0 +1,106 @@
+//! How events look on the wire (HTML Living Standard, "Server-sent events").
+//!
+//! ```text
+//! event: item
+//! data: {"pk":…,"sk":…,"ct":…,…}
+//! [id: …]
+//! ```
+//!
+//! The data is JSON, which has no line break. An empty line ends each event.
+
+use crate::http::json::{push_base64, push_optional, push_string};
+use crate::http::k2v::item_json::{ItemFields, push_item, push_value_tokens};
+use troupe_base::ids::{PartitionKey, SortKey};
+use troupe_causality::TokenKey;
+use troupe_polls::feed::{FeedEvent, ResetReason};
+
+const END: &[u8] = b"\n\n";
+
+/// Appends an event without an id.
+pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens: &TokenKey) {
+    match *event {
+        FeedEvent::Item(partition, sort_key, item) => {
+            out.extend_from_slice(b"event: item\ndata: {\"pk\":");
+            push_string(out, partition.key.as_str());
+            push_value_tokens(out, partition.hash, sort_key, item, tokens);
+
+            // The item's fields continue this object, so a comma replaces their opening brace.
+            let brace = out.len();
+            push_item(
+                out,
+                partition.hash,
+                sort_key,
+                item,
+                tokens,
+                ItemFields {
+                    etag: true,
+                    values: true,
+                },
+            );
+            out[brace] = b',';
+        }
+        FeedEvent::Reset(partition, reason, _) => {
+            out.extend_from_slice(b"event: reset\ndata: {\"pk\":");
+            push_optional(out, partition.map(PartitionKey::as_str));
+            out.extend_from_slice(match reason {
+                ResetReason::New => br#","reason":"new"}"#,
+                ResetReason::Expired => br#","reason":"expired"}"#,
+                ResetReason::Lost => br#","reason":"lost"}"#,
+            });
+        }
+        FeedEvent::Prune {
+            partition,
+            after,
+            upto,
+            kept,
+        } => {
+            out.extend_from_slice(b"event: prune\ndata: {\"pk\":");
+            push_string(out, partition.as_str());
+            out.extend_from_slice(br#","after":"#);
+            push_optional(out, after.map(SortKey::as_str));
+            out.extend_from_slice(br#","upto":"#);
+            push_optional(out, upto.map(SortKey::as_str));
+            out.extend_from_slice(br#","keep":"#);
+            push_base64(
+                out,
+                &kept
+                    .iter()
+                    .flat_map(|key| fnv1a(key).to_be_bytes())
+                    .collect::<Vec<u8>>(),
+            );
+            out.push(b'}');
+        }
+        FeedEvent::Ready => out.extend_from_slice(b"event: ready\ndata: {}"),
+        FeedEvent::Position(_) => return,
+    }
+    out.extend_from_slice(END);
+}
+
+/// FNV-1a with 64 bits, which any client can compute in three lines. A collision keeps a deleted
+/// item, and deletes none.
+fn fnv1a(key: &str) -> u64 {
+    key.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+    })
+}
+
+pub(super) fn push_error(out: &mut Vec<u8>, body: &[u8]) {
+    out.extend_from_slice(b"event: error\ndata: ");
+    out.extend_from_slice(body);
+    out.extend_from_slice(END);
+}
+
+pub(super) fn push_comment(out: &mut Vec<u8>) {
+    out.extend_from_slice(b": keep-alive\n\n");
+}
+
+/// Gives the last event of `out` an id. Without an event the id stands alone, which moves the
+/// client's position too.
+pub(super) fn push_id(out: &mut Vec<u8>, id: &str) {
+    if out.ends_with(END) {
+        out.pop();
+    }
+    out.extend_from_slice(b"id: ");
+    out.extend_from_slice(id.as_bytes());
+    out.extend_from_slice(END);
+}

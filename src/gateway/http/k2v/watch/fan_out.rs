@@ -1,0 +1,91 @@
+//! Keeps the watches of all users together within a part of each worker's time.
+//!
+//! One write can wake thousands of watches, of one user or of many. Turns alone would let that keep
+//! every processor busy, and each thread that serves another user would then wait for the operating
+//! system. A watch sends present states, so it loses nothing by waiting.
+
+use crate::http::limits::{FAN_OUT_BURST, FAN_OUT_PAGE_OVERHEAD, FAN_OUT_TIME_DIVISOR};
+use futures_util::FutureExt;
+use std::cell::Cell;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use troupe_base::account::{Account, FairSemaphore};
+
+thread_local! {
+    /// Held by the watch whose page is next.
+    static NEXT: FairSemaphore = FairSemaphore::new(1);
+    /// When the pages so far are paid off.
+    static PAID_AT: Cell<Instant> = Cell::new(Instant::now());
+}
+
+/// Waits until a watch of `account` may read a page. It pays for its previous one, which took
+/// `last_page` of this thread.
+pub(super) async fn pace(account: Account, last_page: Duration) {
+    if !account.is_user() {
+        return;
+    }
+    let next = NEXT.with(FairSemaphore::clone);
+    let cost = last_page + FAN_OUT_PAGE_OVERHEAD;
+    let mut turn = Box::pin(async move {
+        let _permit = next
+            .acquire(
+                Some(account),
+                1,
+                u64::try_from(cost.as_micros()).unwrap_or(u64::MAX),
+            )
+            .await;
+        let now = Instant::now();
+        let paid_at = PAID_AT.get().max(now);
+        let wait = (paid_at - now).saturating_sub(FAN_OUT_BURST);
+        // The timer would round a wait of zero up to its next millisecond.
+        if !wait.is_zero() {
+            sleep(wait).await;
+        }
+        PAID_AT.set(paid_at + cost * FAN_OUT_TIME_DIVISOR);
+    });
+    if turn.as_mut().now_or_never().is_none() {
+        // In a task, because a response whose client stalls is not polled, and would keep its
+        // permit.
+        JoinSet::from_iter([turn]).join_next().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::timeout;
+
+    const KEY: Account = Account::of_key([1; 12]);
+
+    /// Wakes a watch of each user, and counts those that read at once.
+    fn unpaced(users: impl IntoIterator<Item = usize>, last_page: Duration) -> usize {
+        let pages = users
+            .into_iter()
+            .map(|user| pace(KEY.user("app", &user.to_string()), last_page));
+        pages.filter_map(FutureExt::now_or_never).count()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn watches_wait_by_what_they_cost_together_however_many_users_have_them() {
+        let of_one_user = unpaced([0; 2000], Duration::ZERO);
+        assert!((100..2000).contains(&of_one_user), "{of_one_user}");
+        assert!(
+            pace(KEY, FAN_OUT_BURST).now_or_never().is_some(),
+            "a key's own watches never wait"
+        );
+        sleep(10 * FAN_OUT_BURST).await;
+        assert_eq!(unpaced(0..2000, Duration::ZERO), of_one_user);
+        sleep(10 * FAN_OUT_BURST).await;
+        assert_eq!(unpaced(0..2000, FAN_OUT_BURST), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_user_passes_the_stalled_watches_of_many_others() {
+        let page = |user: usize| Box::pin(pace(KEY.user("app", &user.to_string()), Duration::ZERO));
+        let mut stalled: Vec<_> = (0..64 * 100).map(|watch| page(watch % 64)).collect();
+        stalled.retain_mut(|page| page.now_or_never().is_none());
+        assert!(timeout(FAN_OUT_BURST, page(64)).await.is_ok());
+        assert!(timeout(FAN_OUT_BURST, page(0)).await.is_err());
+    }
+}
