@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from dataclasses import replace
 
 from .. import _limits as limits
@@ -18,14 +18,13 @@ def prepare(step: Step, records: list[Record]) -> tuple[Batch, list[ItemWrite]]:
     state = step.state
     assert not state.batch
 
-    writes = []
+    writes = [record.next_write() for record in records]
     for record in records:
-        planned, write = record.next_write()
-        step.store(record, replace(planned, is_sent=True, maybe_sent=[]))
-        writes.append(write)
+        step.store(record, replace(record, is_sent=True, maybe_sent=[]))
 
     state.batches += 1
-    state.batch = Batch(os.urandom(8).hex(), time.time(), state.receipt_etag, state.cursor)
+    state.batch = Batch(os.urandom(8).hex(), time.time(), state.receipt_etag)
+    state.position.before_batch = state.position.cursor
     step.save_writes(state.batch, writes)
     return state.batch, writes
 
@@ -37,17 +36,17 @@ def receipt_for(step: Step, batch_id: str, keys: Collection[str], now: float) ->
     return Receipt(batch_id, step.state.batches, int(now), step.state.runs, left)
 
 
-def confirm(step: Step, batch: Batch, tokens: Sequence[str] = ()) -> list[ItemWrite]:
-    """The batch was applied. `tokens` are those of its answer, if that was seen."""
+def confirm(step: Step, batch: Batch, stamp: str) -> list[ItemWrite]:
+    """The batch was applied, as an answer with this stamp has shown. The next watch must carry that."""
     is_unsettled = batch == step.state.batch
     writes = _remove(step, batch)
-    for index, write in enumerate(writes):
+    for write in writes:
         record = step.record(write.key)
-        confirmed = record.confirmed(write, tokens[index] if tokens else None)
+        confirmed = record.confirmed(write)
         step.store(record, replace(confirmed, is_sent=False) if is_unsettled else confirmed)
         step.forget_refusal(write.key)
 
-    step.state.awaited += [step.state.receipt, *(write.key for write in writes)]
+    step.state.position.stamps.append(stamp)
     return writes
 
 
@@ -60,10 +59,10 @@ def abandon(step: Step, batch: Batch, *, may_be_applied: bool = False) -> list[I
     return writes
 
 
-def settle(step: Step, batch: Batch, receipt: Item) -> list[ItemWrite]:
+def settle(step: Step, batch: Batch, receipt: Item, stamp: str) -> list[ItemWrite]:
     """Ends the unsettled batch by the receipt, as read after the fence. Returns the writes that were not applied."""
     if Receipt.of(receipt).batch == batch.id:
-        confirm(step, batch)
+        confirm(step, batch, stamp)
         return []
 
     was_removed = not receipt and batch.receipt_etag != ABSENT
@@ -71,31 +70,29 @@ def settle(step: Step, batch: Batch, receipt: Item) -> list[ItemWrite]:
     if etag_of(receipt) == batch.receipt_etag:
         step.state.doubtful.append(batch)
         step.save_writes(batch, writes)
-    else:
-        step.state.awaited.append(step.state.receipt)
     return writes
 
 
-def review_doubtful(step: Step, receipt: Item) -> bool:
+def review_doubtful(step: Step, receipt: Item, stamp: str) -> bool:
     """Ends the doubts that the receipt decides. Returns whether one of these batches has been applied."""
     applied = Receipt.of(receipt).batch
     doubtful = list(step.state.doubtful)
     for batch in doubtful:
         if batch.id == applied:
-            confirm(step, batch)
+            confirm(step, batch, stamp)
         elif etag_of(receipt) != batch.receipt_etag or time.time() > batch.time + limits.COPY_BATCH_LIFE:
             _remove(step, batch)
     return any(batch.id == applied for batch in doubtful)
 
 
-def notice_restore(step: Step, receipt: Item | None) -> bool:
+def notice_restore(step: Step, receipt: Item | None, stamp: str | None = None) -> bool:
     """A receipt that counts more batches than the file does shows that the file is from a backup."""
     state = step.state
     if Receipt.of(receipt).number <= state.batches:
         return False
 
     if state.batch:
-        state.cursor = state.batch.cursor
+        state.position.rewind()
         abandon(step, state.batch)
     for batch in list(state.doubtful):
         _remove(step, batch)
@@ -104,7 +101,8 @@ def notice_restore(step: Step, receipt: Item | None) -> bool:
     state.predecessor = Receipt.of(receipt)
     state.receipt = new_receipt_key()
     state.receipt_etag = ABSENT
-    state.awaited = []
+    if stamp:
+        state.position.stamps.append(stamp)
     return True
 
 
