@@ -16,7 +16,7 @@ use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
 use troupe_base::limits::{
     CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_INDEX_BYTES_MAX, WATCH_PARTITIONS_AHEAD,
 };
-use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::mutation;
 use troupe_base::process::used_shards;
 use troupe_causality::{SeenMarker, Stamp};
 use troupe_control::layout::ShardSet;
@@ -150,15 +150,14 @@ impl BucketFeed {
             stamps.add(shards, stamp);
         }
 
+        mutation!(ListingNotResumed => let listed_upto = None);
         BucketFeed {
             watch: buckets.watch(&router, bucket, prefix.clone(), &logs),
             router,
             bucket,
             prefix,
             changed: None,
-            listing: listed_upto
-                .filter(|_| !is_on(Mutation::ListingNotResumed))
-                .map(listing),
+            listing: listed_upto.map(listing),
             is_listings_turn: false,
             owes_ready: true,
             next_reset: if logs.is_empty() {
@@ -217,10 +216,10 @@ impl BucketFeed {
                         keys,
                         reading: VecDeque::new(),
                     });
-                    if is_on(Mutation::PositionSentBeforeItsItems) {
+                    mutation!(PositionSentBeforeItsItems => {
                         self.watch.delivered();
                         self.emit_position(emit);
-                    }
+                    });
                 }
                 WatchStep::Idle if self.listing.is_some() => self.is_listings_turn = true,
                 WatchStep::Idle => {

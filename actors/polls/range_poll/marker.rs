@@ -9,14 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, SortKey, WriterId};
 use troupe_base::limits::PAGE_ITEMS_MAX;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::SeenMarker;
 use troupe_quorum::page::ChangedKeys;
 use troupe_shard::{Changes, PollError, Since};
 
 /// Where a replica's changes since a marker are.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum RowsSince {
+pub(crate) enum RowsSince {
     /// The replica does not recognise the marker.
     Everything,
     /// Exactly these keys changed.
@@ -27,7 +26,7 @@ pub enum RowsSince {
 
 /// One replica's report of its changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReplicaChanges {
+pub(crate) struct ReplicaChanges {
     pub node: NodeId,
     /// Its pair of the next marker.
     pub reach: Option<(WriterId, u64)>,
@@ -40,7 +39,7 @@ pub struct ReplicaChanges {
 
 impl ReplicaChanges {
     /// Converts the report of the local shard.
-    pub fn of(node: NodeId, changes: Changes) -> ReplicaChanges {
+    pub(crate) fn of(node: NodeId, changes: Changes) -> ReplicaChanges {
         let since = match changes.since {
             Since::Everything => RowsSince::Everything,
             Since::Recent(keys) => {
@@ -68,7 +67,7 @@ impl ReplicaChanges {
 
     /// Adds the hashes of the first keys that changed.
     #[must_use]
-    pub fn with_hashes(mut self, hashes: impl IntoIterator<Item = u64>) -> ReplicaChanges {
+    pub(crate) fn with_hashes(mut self, hashes: impl IntoIterator<Item = u64>) -> ReplicaChanges {
         if let RowsSince::Recent(keys) = &self.since {
             self.hashes = keys.iter().cloned().zip(hashes).collect();
         }
@@ -77,11 +76,11 @@ impl ReplicaChanges {
 }
 
 /// A replica's report, or why it refuses the marker.
-pub type Report = Result<ReplicaChanges, PollError>;
+pub(crate) type Report = Result<ReplicaChanges, PollError>;
 
 /// The keys that changed at any replica, and the key up to which that list is complete (`None`: to
 /// the end).
-pub fn changed_anywhere(lists: &[ChangedKeys]) -> (Vec<SortKey>, Option<String>) {
+pub(crate) fn changed_anywhere(lists: &[ChangedKeys]) -> (Vec<SortKey>, Option<String>) {
     let mut upto = lists
         .iter()
         .filter_map(|list| list.upto.as_ref())
@@ -101,7 +100,7 @@ pub fn changed_anywhere(lists: &[ChangedKeys]) -> (Vec<SortKey>, Option<String>)
 
 /// What one replica returned about the items that are read.
 #[derive(Clone, Copy, Debug)]
-pub struct ReplicaEvidence<'w> {
+pub(crate) struct ReplicaEvidence<'w> {
     /// Whether it recognises the marker.
     pub knows_marker: bool,
     /// What changed there.
@@ -111,18 +110,17 @@ pub struct ReplicaEvidence<'w> {
 }
 
 /// Whether the client has not seen the merged state of an item.
-pub fn is_unseen(key: &str, merged_hash: u64, witnesses: &[ReplicaEvidence<'_>]) -> bool {
+pub(crate) fn is_unseen(key: &str, merged_hash: u64, witnesses: &[ReplicaEvidence<'_>]) -> bool {
     let was_seen = |witness: &ReplicaEvidence<'_>| {
-        let knows_marker = witness.knows_marker || is_on(Mutation::MarkerOfAnotherReplica);
-        let is_unchanged = !witness.changed.keys.contains(key) || !witness.knows_marker;
-        knows_marker && is_unchanged && witness.hashes.get(key) == Some(&merged_hash)
+        let is_unchanged = !witness.changed.keys.contains(key);
+        witness.knows_marker && is_unchanged && witness.hashes.get(key) == Some(&merged_hash)
     };
     !witnesses.iter().any(was_seen)
 }
 
 /// The next marker: the positions of the replicas that answered, plus as many of the client's other
 /// pairs as there are silent replicas.
-pub fn next_marker(
+pub(crate) fn next_marker(
     seen: &SeenMarker,
     replicas: &[ReplicaChanges],
     replica_count: usize,
