@@ -27,7 +27,6 @@ use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, Partition, PartitionHash, SortKey};
 use troupe_base::limits::{PAGE_BYTES_MAX, WATCH_MARKER_RENEWAL_S, WATCH_PARTITIONS_AHEAD};
 use troupe_base::mutation;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{SeenMarker, Stamp};
 use troupe_quorum::ReadError;
 use troupe_quorum::router::Router;
@@ -108,6 +107,7 @@ impl WatchedPartition {
             self.subscribed =
                 Some(ReadSetSubscription::new(router, layout_changes.clone(), &watched).await?);
         }
+
         let PartitionPosition {
             stage,
             seen,
@@ -128,6 +128,7 @@ impl WatchedPartition {
         let began = router.shards().time().now().earliest;
         let mut changes = ChangePages::new(router, &self.partition, rest, seen).await?;
         changes.read_ahead(bytes_max).await;
+
         let is_continued = unfinished.is_some();
         self.reading = Some(Box::new(Reading {
             changes,
@@ -172,14 +173,19 @@ impl PartitionsFeed {
         partitions: impl IntoIterator<Item = (Partition, PartitionPosition)>,
         prunes: bool,
     ) -> PartitionsFeed {
-        let watched = |(partition, position): (Partition, PartitionPosition)| WatchedPartition {
-            is_due: position.stage == Stage::Unknown
-                || !is_on(Mutation::ReadyBeforeTheResumedPartitions),
-            partition,
-            position,
-            subscribed: None,
-            readers: Vec::new(),
-            reading: None,
+        let watched = |(partition, position): (Partition, PartitionPosition)| {
+            let mut watched = WatchedPartition {
+                is_due: true,
+                partition,
+                position,
+                subscribed: None,
+                readers: Vec::new(),
+                reading: None,
+            };
+            mutation!(ReadyBeforeTheResumedPartitions => {
+                watched.is_due = watched.position.stage == Stage::Unknown;
+            });
+            watched
         };
         let mut partitions: Vec<WatchedPartition> = partitions.into_iter().map(watched).collect();
         // What was interrupted goes first, so that the position does not gather a sort key for each
@@ -235,6 +241,7 @@ impl PartitionsFeed {
         if self.partitions[at].reading.is_none() {
             self.begin().await?;
         }
+
         let mut reading = self.partitions[at]
             .reading
             .take()
@@ -319,6 +326,7 @@ impl PartitionsFeed {
         let rest = keys_after(after.as_ref());
         let mut items =
             ChangePages::new(&self.router, &partition, rest, SeenMarker::default()).await?;
+
         let mut kept = Vec::new();
         let mut upto = None;
         while upto.is_none() {
@@ -413,6 +421,8 @@ impl PartitionsFeed {
             watched.is_due = true;
             is_woken.set(true);
         });
+
+        // Polls every wait, and ends as soon as one of them has ended.
         let mut waits = pin!(join_all(waits));
         std::future::poll_fn(|context| {
             let _ = waits.as_mut().poll(context);
@@ -434,13 +444,11 @@ impl Feed for PartitionsFeed {
         item_bytes_max: usize,
         emit: EmitEvent<'_, PartitionPositions>,
     ) -> Result<bool, ReadError> {
-        if self
-            .partitions
-            .iter()
-            .all(|watched| watched.position.stage == Stage::Unknown)
-        {
+        let is_unknown = |watched: &WatchedPartition| watched.position.stage == Stage::Unknown;
+        if self.partitions.iter().all(is_unknown) {
             self.reset(None, ResetReason::New, emit);
         }
+
         if let Some(at) = self.first_due() {
             let done = match self.partitions[at].position.stage.clone() {
                 Stage::Pruning(_) if !self.partitions[at].is_due && !self.prunes => {
@@ -467,9 +475,11 @@ impl Feed for PartitionsFeed {
                 done => done?,
             }
         }
+
         if self.first_due().is_some() {
             return Ok(false);
         }
+
         if std::mem::take(&mut self.owes_ready) {
             emit(FeedEvent::Ready);
         }
@@ -485,9 +495,10 @@ impl Feed for PartitionsFeed {
         self.partitions
             .iter_mut()
             .for_each(|watched| watched.reading = None);
+        mutation!(QuietMarkerNotRenewed => return self.signalled().await);
         tokio::select! {
             biased;
-            () = sleep_until(self.renews_at), if !is_on(Mutation::QuietMarkerNotRenewed) => {
+            () = sleep_until(self.renews_at) => {
                 self.partitions.iter_mut().for_each(|watched| watched.is_due = true);
                 self.renews_at = next_renewal(&self.router);
                 self.owes_position = true;
