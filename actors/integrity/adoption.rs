@@ -26,7 +26,7 @@ pub(crate) async fn after_recovery(router: &Router) -> bool {
     }
     drop(layout);
 
-    adopt(router, sources).await
+    adopt(router, sources, &ShardSet::ALL).await
 }
 
 /// For a node whose shards `synced` have caught up to a layout version. It may report them once
@@ -59,12 +59,13 @@ pub async fn after_sync(router: &Router, version: u64, synced: &ShardSet) -> boo
 
     // In this order, each stamp has either changes of the sources that are adopted, or a change of
     // this node that counts for the shards.
-    router.history().received(version, &gained).await.is_ok() && adopt(router, sources).await
+    router.history().received(version, &gained).await.is_ok()
+        && adopt(router, sources, synced).await
 }
 
-/// Returns whether all sources have answered, except those that an operator has declared dead, and
-/// their entries are stored.
-async fn adopt(router: &Router, mut sources: Sources) -> bool {
+/// Returns whether the entries are stored. That needs those of each source at which a shard of
+/// `required` is read, unless an operator has declared it dead.
+async fn adopt(router: &Router, mut sources: Sources, required: &ShardSet) -> bool {
     mutation!(HistoryNotAdopted => sources.clear());
     sources.remove(&router.node());
     let ask = |(peer, shards)| async move {
@@ -73,18 +74,26 @@ async fn adopt(router: &Router, mut sources: Sources) -> bool {
             changes: Vec::new(),
             wants_entries: true,
         };
-        (peer, history::ask(router, peer, &query).await)
+        (peer, shards, history::ask(router, peer, &query).await)
     };
     let answers = join_all(sources.into_iter().map(ask)).await;
 
-    let skipped = router.layout().skipped();
+    let layout = router.layout();
+    let skipped = layout.skipped();
     let mut histories = Vec::new();
-    for (peer, answer) in answers {
-        match answer {
+    for (peer, shards, answer) in answers {
+        let is_read = |shard| layout.read_set(shard).nodes.contains(&peer);
+        let is_needed =
+            !skipped.contains_key(&peer) && shards.within(required).indexes().any(is_read);
+
+        // A source that has just restarted vouches for nothing until its data is verified.
+        match answer.filter(|it| !it.complete.is_empty()) {
             Some(answer) => histories.push(answer.entries),
-            None if skipped.contains_key(&peer) => {}
-            None => return false,
+            None if is_needed => return false,
+            None => {}
         }
     }
+    drop(layout);
+
     router.history().adopt(histories).await.is_ok()
 }

@@ -331,6 +331,7 @@ impl Inner {
         awaited: Option<AwaitedState<'_>>,
     ) -> Result<Vec<u8>, Refusal> {
         let shards = self.router.shards();
+        let could_vote = shards.may_read(partition.shard());
         let mut changes = shards
             .changes(partition, range.clone(), marker.clone())
             .await;
@@ -354,7 +355,7 @@ impl Inner {
         };
         let hashes = hashes.into_iter().map(WireHash).collect();
 
-        let may_vote = shards.may_read(partition.shard());
+        let may_vote = could_vote && shards.may_read(partition.shard());
         let reach = changes
             .as_ref()
             .ok()

@@ -35,9 +35,10 @@ impl Witness {
         self.complete.contains(shard) && shards.is_some_and(|shards| shards.contains(shard))
     }
 
+    /// A change that the query had no room for proves nothing.
     fn knows(&self, change: StoreChange) -> bool {
         let shards = self.vouched.get(&change);
-        shards.is_some_and(|shards| !shards.is_empty())
+        shards.is_none_or(|shards| !shards.is_empty())
     }
 }
 
@@ -64,9 +65,6 @@ pub(super) fn judge(
     let changes = stamp.changes.iter();
     let vouched = changes.filter(|(_, change)| is_vouched(*change)).count();
     let missing = usize::from(stamp.needed).saturating_sub(vouched);
-    if missing == 0 {
-        return Verdict::Contained;
-    }
 
     // Each replica whose change nobody vouches for has either not answered, or lacks it.
     let mut silent = 0;
@@ -81,14 +79,17 @@ pub(super) fn judge(
         }
     }
 
-    // Where a read needs no majority, silence alone can leave too few. That is no evidence.
-    if lacking.is_empty() && silent >= missing {
-        return Verdict::Contained;
+    // This comes first, because a stamp of many shards needs only as many changes as the one with the
+    // fewest replicas heard.
+    let is_unknown = |change: &&StoreChange| !witnesses.values().any(|it| it.knows(**change));
+    if lacking.iter().filter(is_unknown).count() >= set.majority() {
+        return Verdict::RolledBack;
     }
 
-    lacking.retain(|change| !witnesses.values().any(|it| it.knows(*change)));
-    if lacking.len() >= set.majority() {
-        Verdict::RolledBack
+    // Where a read needs no majority, silence alone can leave too few. That is no evidence.
+    let is_only_silence = lacking.is_empty() && silent >= missing;
+    if missing == 0 || is_only_silence {
+        Verdict::Contained
     } else {
         Verdict::Lost
     }
@@ -120,7 +121,11 @@ mod tests {
             issued: WallMs(0),
         };
         let witness = |answer: &str| {
-            let vouched = answer[2..].bytes().map(|it| (change(it), ShardSet::ALL));
+            let shards = |letter| match answer.as_bytes()[2..].contains(&letter) {
+                true => ShardSet::ALL,
+                false => ShardSet::default(),
+            };
+            let vouched = named.bytes().map(|it| (change(it), shards(it)));
             let witness = Witness {
                 complete: ShardSet::ALL,
                 vouched: vouched.collect(),
