@@ -8,7 +8,8 @@
 //!         | 1 ‖ length varint ‖ bytes
 //!         | 2 ‖ length varint ‖ bytes ‖ expiry varint   bytes that expire
 //!         | 3 ‖ expiry varint                           the tombstone that they become
-//! expiry  = Unix milliseconds + 2^48 × the milliseconds by which a distrusted clock was ahead, which are nearly always 0
+//! expiry  = Unix milliseconds + 2^48 × the time to live in seconds, or 0 for a date
+//!         + 2^80 × the milliseconds by which a distrusted clock was ahead, which are nearly always 0
 //! ```
 //!
 //! `seen` is encoded as 0 if it equals the newest sibling's time, as in nearly every item.
@@ -86,10 +87,10 @@ impl<'a> Item<'a> {
     /// An upper bound on the encoding of `values` siblings with `bytes` bytes in total, and as many
     /// writer ids as a token can name.
     pub const fn encoded_bytes_max(values: u64, bytes: u64) -> u64 {
-        // Numbers of 64 bits take up to 10 bytes each, a length 5 and an expiry 14. Writer ids take
+        // Numbers of 64 bits take up to 10 bytes each, a length 5 and an expiry 19. Writer ids take
         // 8, and a value's kind takes 1.
         const WRITER: u64 = 8 + 10 + 10;
-        const SIBLING: u64 = 10 + 1 + 5 + 14;
+        const SIBLING: u64 = 10 + 1 + 5 + 19;
         let siblings = values.saturating_mul(SIBLING).saturating_add(bytes);
         siblings.saturating_add(10 + TOKEN_WRITERS_MAX as u64 * WRITER)
     }

@@ -5,12 +5,15 @@ use super::item::{Item, Value};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterTime, TimeUnknown};
-use troupe_base::limits::{CLOCK_JUMP_MS_MIN, EXPIRY_UNIX_MS_MAX};
+use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, EXPIRY_UNIX_MS_MAX};
 use troupe_base::mutation::{Mutation, is_on};
 
 /// The low bits of an encoded [`Expiry`], which hold its millisecond.
 const MOMENT_BITS: u32 = 48;
 const _: () = assert!(EXPIRY_UNIX_MS_MAX < 1 << MOMENT_BITS);
+
+/// The time to live follows the moment, and the distrusted milliseconds begin at this bit.
+const DISTRUSTED_SHIFT: u32 = MOMENT_BITS + u32::BITS;
 
 /// The first millisecond in which a value no longer exists, counted from the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -19,6 +22,9 @@ pub struct Expiry {
     /// [`ClusterTime::distrusted_ms`] when the value's time to live began. By the trusted clocks,
     /// the value has lived for that time so much earlier. At most `unix_ms`.
     distrusted_ms: u64,
+    /// The time to live in seconds, rounded up. Zero if the client has named the moment itself, or
+    /// has asked for more than the 136 years that fit.
+    ttl_s: u32,
 }
 
 impl Expiry {
@@ -27,6 +33,7 @@ impl Expiry {
         (unix_ms <= EXPIRY_UNIX_MS_MAX).then_some(Expiry {
             unix_ms,
             distrusted_ms: 0,
+            ttl_s: 0,
         })
     }
 
@@ -37,8 +44,16 @@ impl Expiry {
         let expiry = Expiry::at_ms(start.0.checked_add(ttl_ms)?)?;
         Some(Expiry {
             distrusted_ms: now.distrusted_ms.min(start.0),
+            ttl_s: u32::try_from(ttl_ms.div_ceil(1000)).unwrap_or(0),
             ..expiry
         })
+    }
+
+    /// The same time to live from `now` on, if its start is dated in the future.
+    fn restarted(self, now: WallMs) -> Option<Expiry> {
+        let restarted = Expiry::after(now.into(), u64::from(self.ttl_s) * 1000)?;
+        let starts_ahead = restarted.unix_ms + CLOCK_OFF_MS < self.unix_ms;
+        (self.ttl_s > 0 && starts_ahead).then_some(restarted)
     }
 
     /// Milliseconds since the Unix epoch.
@@ -51,6 +66,7 @@ impl Expiry {
     pub fn scheduled(self) -> Expiry {
         Expiry {
             distrusted_ms: 0,
+            ttl_s: 0,
             ..self
         }
     }
@@ -92,28 +108,44 @@ impl Expiry {
 
 impl Serialize for Expiry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        (u128::from(self.distrusted_ms) << MOMENT_BITS | u128::from(self.unix_ms))
-            .serialize(serializer)
+        let packed = u128::from(self.distrusted_ms) << DISTRUSTED_SHIFT
+            | u128::from(self.ttl_s) << MOMENT_BITS
+            | u128::from(self.unix_ms);
+        packed.serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Expiry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Expiry, D::Error> {
-        let both = u128::deserialize(deserializer)?;
-        let expiry = u64::try_from(both % (1 << MOMENT_BITS))
-            .ok()
-            .and_then(Expiry::at_ms);
-        match (expiry, u64::try_from(both >> MOMENT_BITS)) {
-            (Some(expiry), Ok(distrusted_ms)) if distrusted_ms <= expiry.moment().0 => Ok(Expiry {
-                distrusted_ms,
-                ..expiry
-            }),
-            _ => Err(serde::de::Error::custom("the time of expiry is too late")),
-        }
+        let packed = u128::deserialize(deserializer)?;
+        unpack(packed).ok_or_else(|| serde::de::Error::custom("the time of expiry is too late"))
     }
 }
 
+fn unpack(packed: u128) -> Option<Expiry> {
+    let expiry = Expiry {
+        unix_ms: u64::try_from(packed % (1 << MOMENT_BITS)).ok()?,
+        distrusted_ms: u64::try_from(packed >> DISTRUSTED_SHIFT).ok()?,
+        ttl_s: u32::try_from((packed >> MOMENT_BITS) % (1 << u32::BITS)).ok()?,
+    };
+    let is_valid = (expiry.distrusted_ms..=EXPIRY_UNIX_MS_MAX).contains(&expiry.unix_ms);
+    is_valid.then_some(expiry)
+}
+
 impl Value<'_> {
+    /// Merges another replica's copy of the same dot. The copies differ only if one has expired, or
+    /// has had its time to live restarted. The earlier end wins.
+    pub(super) fn join(&mut self, theirs: &Value<'_>) {
+        let (Value::Expiring(_, own) | Value::Expired(own)) = self else {
+            return;
+        };
+        match theirs {
+            Value::Expiring(_, other) => *own = (*own).min(*other),
+            Value::Expired(other) => *self = Value::Expired((*own).min(*other)),
+            Value::Tombstone | Value::Bytes(_) => {}
+        }
+    }
+
     /// Whether `other` expires while this value still exists.
     pub(super) fn outlasts(&self, other: &Value<'_>) -> bool {
         other
@@ -134,6 +166,23 @@ impl Item<'_> {
         for (_, value) in self.siblings_mut() {
             if let Some(expiry) = value.expiry().filter(|expiry| expiry.left_ms(now) == 0) {
                 *value = Value::Expired(expiry);
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    /// Lets each time to live whose start is dated in the future start at `now`, and returns whether
+    /// there was any. The values keep their dots, so tokens and tags stay valid.
+    ///
+    /// No merge undoes this. If `now` is before the true time, the values may end early.
+    pub fn restart_future_ttls(&mut self, now: WallMs) -> bool {
+        let mut has_changed = false;
+        for (_, value) in self.siblings_mut() {
+            if let Value::Expiring(_, expiry) = value
+                && let Some(restarted) = expiry.restarted(now)
+            {
+                *expiry = restarted;
                 has_changed = true;
             }
         }
@@ -319,9 +368,52 @@ mod tests {
 
     #[test]
     fn a_time_to_live_is_not_rounded() {
-        assert_eq!(Expiry::after(start(7001, 0), 250), Expiry::at_ms(7251));
+        assert_eq!(Expiry::after(start(7001, 0), 250).unwrap().unix_ms(), 7251);
         assert_eq!(Expiry::after(start(7001, 0), EXPIRY_UNIX_MS_MAX), None);
         assert_eq!(Expiry::after(start(7001, 0), u64::MAX), None);
+    }
+
+    /// A value that was given 1.5 seconds to live at 100 seconds.
+    fn session() -> Item<'static> {
+        let mut session = item(&[("a", None)]);
+        for (_, value) in session.siblings_mut() {
+            *value = Value::until(b"a"[..].into(), Expiry::after(start(100_000, 0), 1500));
+        }
+        session
+    }
+
+    fn restarted(mut item: Item<'static>, now_ms: u64) -> Item<'static> {
+        item.restart_future_ttls(WallMs(now_ms));
+        item
+    }
+
+    #[test]
+    fn only_a_time_to_live_that_starts_in_the_future_is_restarted() {
+        let end_ms = |item, now_ms| restarted(item, now_ms).next_expiry().unwrap().unix_ms();
+        assert_eq!(end_ms(session(), 5000), 7000);
+        assert_eq!(end_ms(restarted(session(), 5000), 6000), 7000);
+        assert_eq!(end_ms(session(), 100_000 - CLOCK_OFF_MS), 101_500);
+        assert_eq!(end_ms(item(&[("a date", Some(101_500))]), 5000), 101_500);
+    }
+
+    #[test]
+    fn copies_that_were_restarted_or_deleted_at_different_times_merge_to_one_state() {
+        let early = restarted(session(), 5000);
+        let late = restarted(session(), 6000);
+        let deleted = |item: &Item<'static>| at(item.clone(), 200_000);
+        for (one, other, expected) in [
+            (session(), late.clone(), late.clone()),
+            (early.clone(), late.clone(), early.clone()),
+            (early.clone(), deleted(&late), deleted(&early)),
+            (deleted(&early), late.clone(), deleted(&early)),
+            (deleted(&early), deleted(&late), deleted(&early)),
+        ] {
+            assert_ne!(one.written_hash(), other.written_hash());
+            for (mut ours, theirs) in [(one.clone(), &other), (other.clone(), &one)] {
+                ours.merge(theirs);
+                assert_eq!(ours, expected);
+            }
+        }
     }
 
     #[test]
@@ -400,11 +492,11 @@ mod tests {
         assert_eq!(Item::decode(&both.encode()), Some(both));
         let after_a_jump = Expiry::after(start(5000, 3), 2000).unwrap();
         let encoded = postcard::to_allocvec(&after_a_jump).unwrap();
-        assert_eq!(hex::encode(&encoded), "d8b680808080c001");
+        assert_eq!(hex::encode(&encoded), "d8b680808080808180808018");
         assert_eq!(postcard::from_bytes(&encoded), Ok(after_a_jump));
         for wrong in [
             u128::from(EXPIRY_UNIX_MS_MAX + 1),
-            7001 << MOMENT_BITS | 7000,
+            7001 << DISTRUSTED_SHIFT | 7000,
         ] {
             assert!(
                 postcard::from_bytes::<Expiry>(&postcard::to_allocvec(&wrong).unwrap()).is_err()

@@ -107,9 +107,8 @@ impl<'a> Branch<'a> {
             let same = theirs
                 .siblings
                 .binary_search_by_key(&our.time, |their| their.time);
-            // A dot names one value. The two sides differ only if it has expired on one of them.
-            if let Ok(Value::Expired(expiry)) = same.map(|at| &theirs.siblings[at].value) {
-                our.value = Value::Expired(*expiry);
+            if let Ok(at) = same {
+                our.value.join(&theirs.siblings[at].value);
             }
             same.is_ok() || our.time > theirs.seen
         });

@@ -9,6 +9,12 @@ use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
 use troupe_base::limits::{CLOCK_OFF_MS, ISSUED_AHEAD_MS_MAX};
 
+/// Set in the time of a revocation that was made while the clocks seemed to be behind. The other
+/// bits are its *mark*, a time that had come by then. The next correction gives it its date.
+///
+/// As a high bit, it lets such a revocation win the merge with every dated one.
+pub(super) const UNDATED: u64 = 1 << 63;
+
 /// When a revocation was made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RevocationDate {
@@ -23,6 +29,11 @@ pub struct RevocationDate {
 pub struct ClockCorrections(pub(super) BTreeMap<u64, u64>);
 
 impl RevocationDate {
+    /// The mark, if it is [`UNDATED`].
+    fn mark_ms(self) -> Option<u64> {
+        self.unix_ms.checked_sub(UNDATED)
+    }
+
     /// Whether it revokes all that `other` does, so that `other` need not be kept.
     pub(super) fn includes(self, other: RevocationDate) -> bool {
         self.unix_ms >= other.unix_ms && self.corrections >= other.corrections
@@ -30,29 +41,59 @@ impl RevocationDate {
 }
 
 impl ClockCorrections {
+    /// How many there have been.
+    pub fn count(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    /// Whether a correction to about `now_ms` has followed the first `known` ones.
+    pub fn has_recorded(&self, known: u64, now_ms: u64) -> bool {
+        self.0
+            .range(known..)
+            .any(|(_, ms)| ms.abs_diff(now_ms) <= CLOCK_OFF_MS)
+    }
+
     /// The date of a revocation that is made now, when the clocks show `unix_ms`.
     pub fn date(&self, unix_ms: u64) -> RevocationDate {
         RevocationDate {
             unix_ms,
-            corrections: self.0.len() as u64,
+            corrections: self.count(),
         }
     }
 
     /// The latest time of issue that a revocation of this `date` refuses at `now`.
     pub fn revoked_up_to_ms(&self, date: RevocationDate, now: WallMs) -> u64 {
+        if let Some(mark_ms) = date.mark_ms() {
+            return match self.correction_of(date, now) {
+                None => mark_ms.max(now.0 + ISSUED_AHEAD_MS_MAX),
+                Some(corrected_ms) if mark_ms <= now.0 => corrected_ms.max(mark_ms),
+                Some(corrected_ms) => corrected_ms,
+            };
+        }
+
         // A date that has come locks nobody out. It counts in full, because the correction may have
         // been the error.
         if date.unix_ms <= now.0 {
             return date.unix_ms;
         }
+        self.correction_of(date, now).unwrap_or(date.unix_ms)
+    }
 
+    /// Whether `date` is still [`UNDATED`], although the clocks have passed its mark.
+    pub(super) fn can_be_dated(&self, date: RevocationDate, now: WallMs) -> bool {
+        let has_passed_mark = date.mark_ms().is_some_and(|mark_ms| mark_ms <= now.0);
+        has_passed_mark && self.correction_of(date, now).is_none()
+    }
+
+    /// The time of the first later correction that shows `date` to be wrong.
+    fn correction_of(&self, date: RevocationDate, now: WallMs) -> Option<u64> {
         let refutes_the_date = |corrected_ms: &u64| {
             let has_come = *corrected_ms <= now.0 + CLOCK_OFF_MS;
             // A backend whose clock is fast may date a revocation this far ahead.
             has_come && corrected_ms + ISSUED_AHEAD_MS_MAX < date.unix_ms
         };
         let mut later = self.0.range(date.corrections..).map(|(_, ms)| *ms);
-        later.find(refutes_the_date).unwrap_or(date.unix_ms)
+        later.find(refutes_the_date)
     }
 }
 

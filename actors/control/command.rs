@@ -144,8 +144,17 @@ pub enum Command {
         key: Option<KeyId>,
         up_to_ms: u64,
     },
+    /// Revokes all temporary credentials of a key, while the clocks seem to be behind. It counts as
+    /// made at the next correction of the clocks, and refuses new credentials too until then.
+    RevokeAllUndated {
+        key: KeyId,
+        /// A time that has come, although the clocks do not show it yet.
+        mark_ms: u64,
+    },
     /// Records that the clocks were set right: see [`ClockCorrections`](super::ClockCorrections).
     RecordClockCorrection {
+        /// How many corrections the node knew. Nodes that notice the same one share a decree.
+        known: u64,
         now_ms: u64,
     },
     /// Deletes an access key; its id cannot be used again.

@@ -248,6 +248,12 @@ impl ControlSnapshot {
         key.all_revoked.iter().map(reach).max()
     }
 
+    /// Whether a revocation has waited for the clocks to be set, and a correction can date it `now`.
+    pub fn awaits_clock_correction(&self, now: WallMs) -> bool {
+        let mut dates = self.keys.values().flat_map(|key| &key.all_revoked);
+        dates.any(|date| self.clock_corrections.can_be_dated(*date, now))
+    }
+
     pub fn key_by_id(&self, id: KeyId) -> Option<&AccessKey> {
         self.keys.get(&id)
     }

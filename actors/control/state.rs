@@ -1,3 +1,4 @@
+use super::clock_corrections::ClockCorrections;
 use super::entities::{
     AdminTokenState, BucketState, Closing, ClusterFormat, Imported, KeyState, Limits,
     PermissionState, Quotas, Secrets,
@@ -35,7 +36,7 @@ pub struct ControlState {
     /// See [`Command::RevokeAll`](super::Command::RevokeAll). Each key has the latest time for each
     /// number of clock corrections that came before.
     pub revoked_up_to_ms: BTreeMap<Option<KeyId>, BTreeMap<u64, u64>>,
-    /// See [`ClockCorrections`](super::ClockCorrections).
+    /// See [`ClockCorrections`].
     pub clock_corrections: BTreeMap<u64, u64>,
     /// Aliases that are valid for one key only.
     pub local_aliases: BTreeMap<(KeyId, Alias), Latest<Option<BucketId>>>,
@@ -113,11 +114,14 @@ impl ControlState {
         }
     }
 
-    /// The delta that adds a correction of the clocks.
-    pub(super) fn correcting_clock(&self, now_ms: u64) -> ControlState {
-        let number = self.clock_corrections.len() as u64;
+    /// The delta that adds a correction of the clocks, unless another node has just added it.
+    pub(super) fn correcting_clock(&self, known: u64, now_ms: u64) -> ControlState {
+        let corrections = ClockCorrections(self.clock_corrections.clone());
+        if corrections.has_recorded(known, now_ms) {
+            return ControlState::default();
+        }
         ControlState {
-            clock_corrections: [(number, now_ms)].into(),
+            clock_corrections: [(corrections.count(), now_ms)].into(),
             ..ControlState::default()
         }
     }

@@ -9,6 +9,7 @@
 //! passes files and sockets, and tests pass memory. No safety rule can be switched off, and all of
 //! them hold before a peer is served.
 
+mod future_dates;
 pub mod last_time;
 mod quotas;
 
@@ -59,6 +60,8 @@ pub struct Engine {
     pub expirer: Progress<ExpiryProgress>,
     /// The task that keeps data loss detection up to date.
     data_loss_task: AbortHandle,
+    node: NodeId,
+    background_thread: ArbiterHandle,
 }
 
 /// What a node has on its disk.
@@ -228,6 +231,8 @@ impl Engine {
             tombstone_collector,
             expirer,
             data_loss_task,
+            node,
+            background_thread: settings.background_thread,
         };
         Ok((engine, services))
     }

@@ -95,8 +95,8 @@ impl Dots {
         })
     }
 
-    /// The highest position of `writer` that the rows may have; `None` if it is none of this
-    /// shard's. The rows are a prefix of its history, which a restored image cuts off at its
+    /// The highest position of `writer` that the rows may have; `None` if this shard has not
+    /// used it. The rows are a prefix of its history, which a restored image cuts off at its
     /// watermark.
     pub(super) fn end_of(&self, writer: WriterId) -> Option<u64> {
         let at = self.writers.iter().rposition(|known| *known == writer)?;

@@ -283,6 +283,7 @@ impl Applier {
         let key = JobKey {
             due_ms,
             serial: self.next_time(),
+            delay_ms,
             attempts,
             is_leased,
             name,

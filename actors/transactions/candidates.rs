@@ -254,6 +254,7 @@ mod tests {
             let job = JobKey {
                 due_ms,
                 serial: 1,
+                delay_ms: 0,
                 attempts: 0,
                 is_leased: false,
                 name: "job",

@@ -51,7 +51,7 @@ enum Repair {
     /// all other replicas
     LostData,
     /// Confirm that the clock is right after a jump or a long stop, so that values expire by it at
-    /// once, and no revocation stays dated in the future
+    /// once, and no revocation, time to live or job stays dated in the future
     TrustClock,
 }
 
@@ -59,6 +59,7 @@ enum Repair {
 const CLOCK_WARNING: &str = "\
 Values that have expired by the new time are deleted for good, even if the clock is set back later.
 Leases and delays of jobs may end at once.
+Times to live, leases and delays whose start is dated in the future start now.
 Is the clock right?";
 
 /// The warning that an operator must confirm for `lost-data`.

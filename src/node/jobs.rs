@@ -786,7 +786,7 @@ fn revocations(control: &ControlSnapshot, clock: &ClusterClock) -> JobReport {
             .findings
             .push(FindingKind::RevokedAhead.found(format!(
             "new temporary credentials are refused for {}, because their revocation is dated in \
-             the future: if the clock is right, run `troupe repair trust-clock`",
+             the future: set the clock, or if it is right, run `troupe repair trust-clock`",
             duration(ahead_ms / 1000)
         )));
     }

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::job;
-use troupe_control::{Command, ControlError};
+use troupe_control::ControlError;
 use troupe_engine::Engine;
 use troupe_integrity::data_loss::{last_restore_ms, record_restore};
 
-/// Records a correction whenever the time has gone far back, also during a stop. Never returns.
+/// Records a correction whenever the time has gone far back, also during a stop, and when the clocks
+/// are set after a restore. Never returns.
 pub(super) async fn watch(engine: Engine, dir: PathBuf) {
     loop {
         if let Some(now) = engine.shards.time().set_back_to()
@@ -15,16 +16,25 @@ pub(super) async fn watch(engine: Engine, dir: PathBuf) {
         {
             match record_correction(&engine, &dir, now).await {
                 Ok(()) => log::warn!(
-                    "the time has gone back: revocations that were dated in the future count as made now"
+                    "the time has gone back: revocations that were dated in the future count as \
+                     made now. Times to live and jobs keep their dates: if the clock is right, run \
+                     `troupe repair trust-clock -a`"
                 ),
                 Err(error) => log::debug!("a correction of the clock is not recorded yet: {error}"),
             }
+        }
+
+        if let Ok(now) = engine.shards.time().now().current()
+            && engine.control.snapshot().awaits_clock_correction(now)
+            && let Err(error) = engine.record_clock_correction(now).await
+        {
+            log::debug!("the revocations of a restore are not dated yet: {error}");
         }
         job::next_second().await;
     }
 }
 
-/// Takes this node's clock as right, because an operator says so.
+/// Takes this node's clock as right, on an operator's command.
 ///
 /// # Errors
 /// The clock is trusted, but the cluster has not recorded the correction.
@@ -32,6 +42,7 @@ pub(super) async fn trust_clock(engine: &Engine, dir: &Path) -> Result<(), Contr
     log::info!("an operator has confirmed this node's clock");
     let clock = engine.shards.time();
     clock.trust();
+    engine.restart_future_durations();
 
     // The time stays unknown until most of the other nodes are confirmed too.
     let now = clock.now().current().unwrap_or_else(|_| wall_now());
@@ -50,8 +61,7 @@ async fn record_correction(engine: &Engine, dir: &Path, now: WallMs) -> Result<(
     }
 
     if engine.control.snapshot().layout.is_assigned() {
-        let command = Command::RecordClockCorrection { now_ms: now.0 };
-        engine.control.change(command).await?;
+        engine.record_clock_correction(now).await?;
     }
     engine.shards.time().accept_set_back(now);
     Ok(())

@@ -593,3 +593,64 @@ fn a_move_and_a_sign_out_during_a_boot_a_year_ahead_lock_nobody_out() {
         read_as_user(cluster, 0, now_ms() + 1).expect(404);
     }
 }
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn confirming_the_clock_ends_a_session_that_was_dated_ahead() {
+    let mut clocked = Clocked::start(1);
+    clocked.restart(0, AHEAD);
+    clocked.cluster.wait_until_served(0);
+    put(&clocked.cluster.client(0), "live", "ttl", 1);
+
+    clocked.restart(0, "+0");
+    clocked.cluster.wait_until_served(0);
+    wait_until_shown(&clocked.cluster.client(0), true);
+    clocked.trust(0);
+    wait_until_shown(&clocked.cluster.client(0), false);
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_restore_with_a_clock_that_is_behind_revives_no_credentials() {
+    let old = Cluster::start(1);
+    let key = old.admin(0).create_key("app", "garage");
+    let bucket = old.admin(0).create_bucket("mail");
+    old.admin(0).allow(&bucket, &key, &["read"]);
+    let home = Home::new();
+    let repository = home.path().join("repository").display().to_string();
+    old.command(0, &["backup", "create", &repository, "--plain-secrets"]);
+    let issued_after_the_backup = now_ms();
+
+    let mut new = Clocked::start(1);
+    new.restart(0, "-1d");
+    new.trust(0);
+    new.cluster.command(
+        0,
+        &[
+            "backup",
+            "restore",
+            &repository,
+            "--bucket",
+            "mail",
+            "--yes",
+        ],
+    );
+    wait_for_text("revoked_ahead", || {
+        new.cluster.try_command(0, &["alarms"]).text()
+    });
+
+    new.restart(0, "+0");
+    new.cluster.wait_until_served(0);
+    let read = |issued: u64| {
+        let policy = json!({
+            "expires": now_s() + 3600, "issued": issued, "bucket": "mail", "prefix": "u/", "read": true,
+        });
+        let backend = new.cluster.client(0).with_key(&key).in_bucket("mail");
+        backend.delegated(&policy).get("u/notes", "sk").settled()
+    };
+    read(issued_after_the_backup).expect(403);
+    wait_for_status("new credentials work", 404, || read(now_ms()));
+    read(issued_after_the_backup).expect(403);
+    let alarms = new.cluster.try_command(0, &["alarms"]).text();
+    assert!(!alarms.contains("revoked_ahead"), "{alarms}");
+}

@@ -176,6 +176,8 @@ impl ClockCore {
             agreed, estimate, ..
         } = self.estimate().at(now);
         let mut saved = self.own.at(now).to_save(now, self.highest.max(estimate));
+
+        // The majority's time is better evidence than this node's clock.
         if agreed > WallMs(0) {
             saved.trusted = agreed;
         }
@@ -216,6 +218,7 @@ impl ClockCore {
             !was_behind && self.peers.contains(node)
         });
 
+        // A clock that went back to the time which the peers trust has been corrected.
         let wall = offset(now.wall, now);
         let shows_the_same = |peer: &PeerClock| {
             peer.distrusted_ms == 0 && peer.offset.abs_diff(wall) <= CLOCK_OFF_MS
@@ -224,6 +227,7 @@ impl ClockCore {
             self.trust(now);
         }
 
+        // The stop was as long as it seemed, if the peers trust a time that is as late.
         let earliest = self.own.earliest();
         let has_reached =
             |peer: &PeerClock| !peer.is_behind() && !is_ahead(earliest, peer.trusted());
@@ -241,23 +245,24 @@ impl ClockCore {
     /// it has lasted.
     fn note_leap(&mut self, now: ClockReading) -> u64 {
         let own = offset(now.wall, now);
+
+        // A further jump starts the wait again.
         self.leap
             .take_if(|(to, _)| to.abs_diff(own) > CLOCK_JUMP_MS_MIN);
         if !is_ahead(own, self.awake) {
             self.awake = own;
             return 0;
         }
-        now.monotonic_ms
-            .saturating_sub(self.leap.get_or_insert((own, now.monotonic_ms)).1)
+
+        let (_, noticed_ms) = *self.leap.get_or_insert((own, now.monotonic_ms));
+        now.monotonic_ms.saturating_sub(noticed_ms)
     }
 
     /// Whether a majority `agrees` without this node, or its only peer does.
     fn is_confirmed(&self, agrees: impl Fn(&PeerClock) -> bool) -> bool {
         let confirming = self.peer_clocks().filter(|peer| agrees(peer));
-        confirming.count()
-            >= majority_of(self.peers.len() + 1)
-                .min(self.peers.len())
-                .max(1)
+        let needed = majority_of(self.peers.len() + 1).min(self.peers.len());
+        confirming.count() >= needed.max(1)
     }
 
     /// Takes this node's wall clock as right, whether or not it has jumped.
@@ -282,6 +287,7 @@ impl ClockCore {
         if self.note_leap(now) >= PEER_CLOCK_SETBACK_MS && self.peers.contains(&peer) {
             self.awake = offset(now.wall, now);
         }
+
         let ClockReport {
             wall,
             distrusted_ms,
@@ -372,6 +378,7 @@ impl ClockEstimate {
             "a value is hidden before it is deleted"
         );
 
+        // Clients get this node's clock, unless it is behind or far from the others.
         let estimate = match wall.clamp(earliest, median) {
             _ if own.latest().is_none() => latest.unwrap_or(earliest),
             nearest if nearest.abs_diff(wall) > CLOCK_OFF_MS => nearest,
@@ -430,12 +437,14 @@ impl ClockEstimate {
         // lags.
         let may_have_slept = is_ahead(wall, self.awake) && !is_on(Mutation::SuspensionIgnored);
         // A clock that agrees with the others is more exact than their reports.
-        let counts = may_have_slept || !is_ahead(own_latest, bound);
-        let reached = if counts {
+        let own_clock_counts = may_have_slept || !is_ahead(own_latest, bound);
+        let reached = if own_clock_counts {
             median.max(own_latest)
         } else {
             median
         };
+
+        // A bound that the time has passed already bounds nothing.
         if is_behind(bound, reached) {
             Err(TimeUnknown)
         } else {

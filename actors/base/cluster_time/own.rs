@@ -134,6 +134,8 @@ impl OwnClock {
         {
             behind.mark = certain_before;
         }
+
+        // A clock that has started behind is not believed before it passes its mark.
         if let Some(behind) = self.behind.filter(|behind| behind.since_start) {
             if now.wall < behind.mark {
                 return self;
@@ -146,12 +148,14 @@ impl OwnClock {
             return OwnClock::resumed(now, saved);
         }
 
+        // A clock that falls far behind gets a mark, and keeps it through further jumps.
         let is_far_before = |other| wall.saturating_add_unsigned(CLOCK_CORRECTION_MS_MAX) < other;
         let behind = self.behind.unwrap_or(Behind {
             mark: certain_before,
             since_start: false,
         });
         self.behind = is_far_before(self.proven()).then_some(behind);
+
         let has_passed_mark = self.behind.is_some() && behind.mark <= now.wall;
         if has_passed_mark || self.doubt_ends_ms <= now.monotonic_ms {
             return OwnClock::trusted(now);
@@ -162,6 +166,8 @@ impl OwnClock {
         if started_ahead && !is_on(Mutation::WrongStartTimeKept) {
             self.without_jump = wall.max(self.proven());
         }
+
+        // Drift is followed, and a clock that has jumped back to its old time is right again.
         if !is_jump(self.without_jump, wall) {
             self.without_jump = wall;
         }

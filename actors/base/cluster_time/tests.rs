@@ -673,6 +673,19 @@ fn a_node_remembers_that_it_went_by_a_later_time_until_that_is_dealt_with() {
     }
 }
 
+#[test]
+fn a_slow_clock_after_a_start_far_ahead_costs_a_time_to_live_at_most_the_length_of_the_stop() {
+    const STOP_MS: u64 = 120_000;
+    let saved = node(0, &[]).to_save(reading(0, 0));
+    let core = restarted(saved, STOP_MS, DAY);
+    let error_of_start = |slow_ms: i64| errors(&core, reading(STOP_MS, -slow_ms))[1];
+
+    // A right clock would show the same after a stop of one minute.
+    assert_eq!(error_of_start(60_000), -60_000);
+    assert_eq!(error_of_start(500_000), -STOP_MS.cast_signed());
+    assert_eq!(error_of_start(DAY), UNKNOWN);
+}
+
 /// What can happen to a single node. The numbers are minutes.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Step {

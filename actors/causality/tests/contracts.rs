@@ -49,7 +49,7 @@ fn a_context_from_a_peer_names_each_writer_once() {
 fn the_bound_of_an_encoding_allows_for_the_longest_form_of_each_field() {
     assert_eq!(
         Item::encoded_bytes_max(3, 1000),
-        10 + 28 * TOKEN_WRITERS_MAX as u64 + 3 * 30 + 1000
+        10 + 28 * TOKEN_WRITERS_MAX as u64 + 3 * 35 + 1000
     );
     let longest = item(
         (1..=TOKEN_WRITERS_MAX as u64).map(|writer| (writer, u64::MAX - 1, expiring(1 << 42))),

@@ -8,6 +8,7 @@ mod bucket;
 pub(super) mod import;
 pub(super) mod layout;
 
+use super::clock_corrections::UNDATED;
 use super::command::{Command, ControlError};
 use super::merge::Stamp;
 use super::state::ControlState;
@@ -110,7 +111,12 @@ pub(super) fn delta_of(
             ))
         }
         Command::RevokeAll { key, up_to_ms } => Ok(state.revoking(key, up_to_ms)),
-        Command::RecordClockCorrection { now_ms } => Ok(state.correcting_clock(now_ms)),
+        Command::RevokeAllUndated { key, mark_ms } => {
+            Ok(state.revoking(Some(key), UNDATED | mark_ms))
+        }
+        Command::RecordClockCorrection { known, now_ms } => {
+            Ok(state.correcting_clock(known, now_ms))
+        }
         Command::DeleteKey { id } => access_key::delete(state, stamp, id),
         Command::CreateAdminToken {
             id,

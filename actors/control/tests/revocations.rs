@@ -72,13 +72,54 @@ fn a_revocation_of_all_from_the_future_ends_at_a_correction_and_hides_no_later_o
         let revoke = |up_to_ms| Command::RevokeAll { key, up_to_ms };
         for (command, expected_ms) in [
             (revoke(tomorrow_ms), tomorrow_ms),
-            (Command::RecordClockCorrection { now_ms }, now_ms),
+            (Command::RecordClockCorrection { known: 0, now_ms }, now_ms),
             (revoke(now_ms + 5), now_ms + 5),
         ] {
             plane.run(command).unwrap();
             plane = plane.restarted();
             assert_eq!(revoked(&plane)[0], Some(expected_ms));
         }
+    }
+}
+
+#[test]
+fn an_undated_revocation_refuses_everything_until_the_clock_is_set_or_confirmed() {
+    const DAY_MS: u64 = 86_400_000;
+    for set_ahead_ms in [2 * DAY_MS, 0] {
+        let mut plane = with_two_keys();
+        let mark_ms = plane.now.0 + DAY_MS;
+        plane
+            .run(Command::RevokeAllUndated { key: KEY, mark_ms })
+            .unwrap();
+        plane = plane.restarted();
+
+        plane.now.0 += set_ahead_ms;
+        let now_ms = plane.now.0;
+        assert!(revoked(&plane)[0] > Some(now_ms));
+        assert_eq!(
+            plane.snapshot.awaits_clock_correction(plane.now),
+            set_ahead_ms > 0
+        );
+
+        plane
+            .run(Command::RecordClockCorrection { known: 0, now_ms })
+            .unwrap();
+        assert_eq!(revoked(&plane), [Some(now_ms), None]);
+
+        plane.now.0 += 9 * DAY_MS;
+        assert_eq!(revoked(&plane)[0], Some(now_ms.max(mark_ms)));
+        assert!(!plane.snapshot.awaits_clock_correction(plane.now));
+    }
+}
+
+#[test]
+fn nodes_that_notice_the_same_correction_record_it_once() {
+    let mut plane = Plane::new();
+    for (known, now_ms, expected) in [(0, 900_000, 1), (0, 900_500, 1), (0, 5, 2), (2, 5, 3)] {
+        plane
+            .run(Command::RecordClockCorrection { known, now_ms })
+            .unwrap();
+        assert_eq!(plane.snapshot.clock_corrections.count(), expected);
     }
 }
 

@@ -9,7 +9,7 @@ use std::ops::Bound;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, Partition, SortKey};
-use troupe_base::limits::{JOB_QUOTA_FACTOR, SORT_KEY_BYTES_MAX};
+use troupe_base::limits::{CLOCK_OFF_MS, JOB_QUOTA_FACTOR, SORT_KEY_BYTES_MAX};
 use troupe_causality::{Context, Expiry, Value};
 use troupe_shard::{Condition, Quota, Receipt, Verdict, WriteError};
 use troupe_store::outcomes::TransactionId;
@@ -343,8 +343,9 @@ fn owned_values<'de, D: Deserializer<'de>>(
 // items.
 //
 // ```text
-// ~job/1798761600123/663f6a2b1c478/2L/mail-17
-//      due (13 digits) serial (13 hexadecimal digits) attempts (and L if it is leased) name
+// ~job/1798761600123/663f6a2b1c478-7530/2L/mail-17
+//      due (13 digits) / serial (13 hexadecimal digits) - delay (hexadecimal, unless it is 0)
+//      / attempts (and L if it is leased) / name
 // ```
 
 const PREFIX: &str = "~job/";
@@ -360,6 +361,8 @@ pub struct JobKey<'k> {
     pub due_ms: u64,
     /// A time of the shard's register, which makes the key unique.
     pub serial: u64,
+    /// The length of the delay or lease that ends at `due_ms`.
+    pub delay_ms: u64,
     /// How often the job was taken.
     pub attempts: u32,
     /// Whether a worker has it until it is due.
@@ -376,11 +379,13 @@ impl<'k> JobKey<'k> {
     pub fn parse(sort_key: &'k str) -> Option<JobKey<'k>> {
         let mut parts = sort_key.strip_prefix(PREFIX)?.splitn(4, '/');
         let due_ms = parts.next().filter(|due| due.len() == 13)?.parse().ok()?;
-        let serial = u64::from_str_radix(parts.next()?, 16).ok()?;
+        let serial = parts.next()?;
+        let (serial, delay) = serial.split_once('-').unwrap_or((serial, "0"));
         let attempts = parts.next()?;
         Some(JobKey {
             due_ms,
-            serial,
+            serial: u64::from_str_radix(serial, 16).ok()?,
+            delay_ms: u64::from_str_radix(delay, 16).ok()?,
             attempts: attempts
                 .strip_suffix('L')
                 .unwrap_or(attempts)
@@ -391,6 +396,20 @@ impl<'k> JobKey<'k> {
                 .next()
                 .filter(|name| (1..=JobKey::NAME_BYTES_MAX).contains(&name.len()))?,
         })
+    }
+
+    /// Whether its delay or lease starts so long after `now` that a wrong clock has dated it.
+    pub fn starts_ahead_of(&self, now: WallMs) -> bool {
+        self.due_ms.saturating_sub(self.delay_ms) > now.0 + CLOCK_OFF_MS
+    }
+
+    /// The keys of the jobs that become due at `now` or later.
+    pub fn pending_range(now: WallMs) -> KeyRange {
+        let start = format!("{PREFIX}{:013}", now.0.min(DUE_MS_MAX));
+        KeyRange {
+            low: Bound::Included(start.into_bytes()),
+            ..KeyRange::prefix(PREFIX)
+        }
     }
 
     /// Whether the low end of a range lies among the keys of jobs.
@@ -414,16 +433,17 @@ impl fmt::Display for JobKey<'_> {
         let JobKey {
             due_ms,
             serial,
+            delay_ms,
             attempts,
             is_leased,
             name,
         } = *self;
+        write!(f, "{PREFIX}{:013}/{serial:013x}", due_ms.min(DUE_MS_MAX))?;
+        if delay_ms > 0 {
+            write!(f, "-{delay_ms:x}")?;
+        }
         let lease = if is_leased { "L" } else { "" };
-        write!(
-            f,
-            "{PREFIX}{:013}/{serial:013x}/{attempts}{lease}/{name}",
-            due_ms.min(DUE_MS_MAX)
-        )
+        write!(f, "/{attempts}{lease}/{name}")
     }
 }
 
@@ -458,15 +478,25 @@ mod tests {
         let key = JobKey {
             due_ms: 300,
             serial: 300,
+            delay_ms: 0,
             attempts: 2,
             is_leased: true,
             name: "a/b",
         };
         assert_eq!(key.to_string(), "~job/0000000000300/000000000012c/2L/a/b");
+        let delayed = JobKey {
+            delay_ms: 255,
+            ..key
+        };
+        assert_eq!(
+            delayed.to_string(),
+            "~job/0000000000300/000000000012c-ff/2L/a/b"
+        );
         let name = &"n".repeat(JobKey::NAME_BYTES_MAX);
         let longest = JobKey {
             due_ms: u64::MAX,
             serial: u64::MAX,
+            delay_ms: DUE_MS_MAX,
             attempts: u32::MAX,
             name,
             ..key
@@ -495,8 +525,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_job_is_due_from_its_millisecond_on(due_ms in 1..DUE_MS_MAX, serial: u64, attempts: u32, is_leased: bool, name in ".{1,9}") {
-            let key = JobKey { due_ms, serial, attempts, is_leased, name: &name };
+        fn a_job_is_due_from_its_millisecond_on(due_ms in 1..DUE_MS_MAX, serial: u64, delay_ms: u64, attempts: u32, is_leased: bool, name in ".{1,9}") {
+            let key = JobKey { due_ms, serial, delay_ms, attempts, is_leased, name: &name };
             let text = key.to_string();
             prop_assert_eq!(JobKey::parse(&text), Some(key));
             let is_due = [due_ms - 1, due_ms, u64::MAX].map(|now| JobKey::due_range(WallMs(now)).contains(&text));

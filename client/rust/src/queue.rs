@@ -278,7 +278,9 @@ fn parse_job_key(key: &str) -> Option<(Duration, bool)> {
     let [_, due, serial, attempts, name] = key.splitn(5, '/').collect::<Vec<_>>()[..] else {
         return None;
     };
+    let (serial, delay) = serial.split_once('-').unwrap_or((serial, "0"));
     u64::from_str_radix(serial, 16).ok()?;
+    u64::from_str_radix(delay, 16).ok()?;
     attempts
         .strip_suffix('L')
         .unwrap_or(attempts)

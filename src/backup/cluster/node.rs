@@ -147,7 +147,10 @@ impl BackupService {
             }
             Request::CreateBucket(id) => encode(&create_bucket(control, *id).await?),
             Request::CreateKey(key) => encode(&create_key(control, key).await?),
-            Request::RestrictKey(key) => encode(&restrict_key(control, key, latest()?.0).await?),
+            Request::RestrictKey { key, newest_backup } => {
+                encode(&restrict_key(control, key, latest()?.0, *newest_backup).await?)
+            }
+            Request::DeletedKeys => encode(&deleted_keys(control)),
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
             Request::Note { run, number } => encode(&matches!(
@@ -391,9 +394,23 @@ async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupErr
     }
 }
 
+fn deleted_keys(control: &Control) -> Vec<String> {
+    let snapshot = control.snapshot();
+    snapshot
+        .deleted_keys
+        .iter()
+        .map(ToString::to_string)
+        .collect()
+}
+
 /// Adds the restrictions that a key lacks, and lifts none. Returns whether the key exists.
-async fn restrict_key(control: &Control, key: &KeyEntry, now_ms: u64) -> Result<bool, BackupError> {
-    let Some(commands) = restrictions(control, key, now_ms) else {
+async fn restrict_key(
+    control: &Control,
+    key: &KeyEntry,
+    now_ms: u64,
+    newest_backup: BackupTime,
+) -> Result<bool, BackupError> {
+    let Some(commands) = restrictions(control, key, now_ms, newest_backup) else {
         return Ok(false);
     };
     for command in commands {
@@ -402,7 +419,12 @@ async fn restrict_key(control: &Control, key: &KeyEntry, now_ms: u64) -> Result<
     Ok(true)
 }
 
-fn restrictions(control: &Control, key: &KeyEntry, now_ms: u64) -> Option<Vec<Command>> {
+fn restrictions(
+    control: &Control,
+    key: &KeyEntry,
+    now_ms: u64,
+    newest_backup: BackupTime,
+) -> Option<Vec<Command>> {
     let control = control.snapshot();
     let mut commands = Vec::new();
     let present = control.key(&key.id)?;
@@ -442,10 +464,19 @@ fn restrictions(control: &Control, key: &KeyEntry, now_ms: u64) -> Option<Vec<Co
             limits,
         });
     }
-    // No backup can know which users have signed out since.
-    commands.push(Command::RevokeAll {
-        key: Some(id),
-        up_to_ms: now_ms,
+
+    // No backup can know which users have signed out since. A clock that is behind would date the
+    // revocation before their credentials.
+    commands.push(if now_ms < newest_backup.0 {
+        Command::RevokeAllUndated {
+            key: id,
+            mark_ms: newest_backup.0,
+        }
+    } else {
+        Command::RevokeAll {
+            key: Some(id),
+            up_to_ms: now_ms,
+        }
     });
     Some(commands)
 }

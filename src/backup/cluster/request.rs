@@ -8,7 +8,7 @@
 
 use crate::catalog::{BucketEntry, Catalog, KeyEntry};
 use crate::error::BackupError;
-use crate::record::{Record, decode, encode};
+use crate::record::{BackupTime, Record, decode, encode};
 use crate::repository::names::RunId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -63,8 +63,12 @@ pub(crate) enum Request {
     /// Gives a bucket the settings that it lacks, and its names last. Answered by the names that
     /// are taken.
     Configure(BucketEntry),
-    /// Gives a key the restrictions that it lacks. The answer is whether the key exists.
-    RestrictKey(KeyEntry),
+    /// Gives a key the restrictions that it lacks, and revokes its temporary credentials. The
+    /// answer is whether the key exists.
+    RestrictKey {
+        key: KeyEntry,
+        newest_backup: BackupTime,
+    },
     /// The grants that a bucket, or its last successor, had when it was deleted:
     /// `Option<Vec<GrantEntry>>`.
     FormerGrants(BucketEntry),
@@ -74,6 +78,8 @@ pub(crate) enum Request {
     /// The highest number that was noted for a run, or zero: `Option<u64>`. `None` if too few
     /// replicas can tell.
     Noted(RunId),
+    /// The ids of the keys that were deleted in this cluster: `BTreeSet<String>`.
+    DeletedKeys,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -179,13 +185,14 @@ impl BackupRequest {
             | Request::Changes { .. }
             | Request::Hold { .. }
             | Request::FormerGrants(_)
+            | Request::DeletedKeys
             | Request::Note { .. }
             | Request::Noted(_)
             | Request::Release { .. } => false,
             Request::Write { is_dry_run, .. } => !is_dry_run,
             Request::CreateBucket(_)
             | Request::CreateKey(_)
-            | Request::RestrictKey(_)
+            | Request::RestrictKey { .. }
             | Request::Configure(_) => true,
         }
     }
@@ -193,7 +200,7 @@ impl BackupRequest {
     /// Whether `answer` confirms a change of buckets or keys.
     pub fn has_changed_settings(&self, answer: &[u8]) -> bool {
         match self.0 {
-            Request::CreateBucket(_) | Request::CreateKey(_) | Request::RestrictKey(_) => {
+            Request::CreateBucket(_) | Request::CreateKey(_) | Request::RestrictKey { .. } => {
                 answer == encode(&true)
             }
             Request::Configure(_) => true,
@@ -234,9 +241,12 @@ impl BackupRequest {
                 format!("restore {} items of bucket {bucket}", records.len())
             }
             Request::FormerGrants(bucket) => format!("read the grants of bucket {}", bucket.id),
+            Request::DeletedKeys => "list the deleted keys".to_owned(),
             Request::CreateBucket(bucket) => format!("create bucket {bucket}"),
             Request::CreateKey(key) => format!("create key {}", key.id),
-            Request::RestrictKey(key) => format!("restore the restrictions of key {}", key.id),
+            Request::RestrictKey { key, .. } => {
+                format!("restore the restrictions of key {}", key.id)
+            }
             Request::Configure(bucket) => {
                 format!(
                     "restore the names, grants and settings of bucket {}",

@@ -1,11 +1,15 @@
-//! Writes a backup into a running cluster.
+//! Writes a backup into a running cluster, in two passes. The first reads and checks all that the
+//! second needs, and changes nothing.
 //!
 //! ```text
 //! chunks of the base (sorted) ──────────────────────┐
 //! changes, and for `exact` the cluster's keys ─▶ sort ─┴─▶ merge ─▶ count ─▶ (confirmation) ─▶ write
 //! ```
 
+mod choice;
+mod sorter;
 mod source;
+mod target;
 
 pub use source::PartitionFilter;
 
@@ -22,26 +26,23 @@ use super::record::{BackupTime, Record, decode};
 use super::repository::names::{Backup, Manifest, Name, ObjectId};
 use super::repository::order::PointInTime;
 use super::repository::{Repository, intact};
+use choice::{choose, locate, with_nearest_times};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
-use source::{Entry, Records, Sorter};
+use sorter::{Entry, Sorter};
+use source::Records;
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::pin::pin;
 use std::time::Duration;
+use target::{Target, TargetState};
 use troupe_base::ids::BucketId;
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_control::Alias;
 
-// The two passes of a restore. The first reads and checks all that the second needs, and changes
-// nothing.
-
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
-
-const FROM_THE_FUTURE: &str = "The newest backup is dated in the future. If this cluster's clocks \
-    are behind, set them before the restore: otherwise revoked temporary credentials work again.";
 
 const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
                       it is the right one, with --dry-run or --into.";
@@ -114,6 +115,8 @@ pub struct Restore<'a> {
     /// The keys of another cluster, also those that an operator or an interrupted restore has
     /// created.
     restricted_keys: Vec<KeyEntry>,
+    /// The time of the repository's newest backup. A clock that shows less may be behind.
+    newest_backup: BackupTime,
     sorter: Sorter,
     report: RestoreReport,
 }
@@ -142,13 +145,17 @@ impl<'a> Restore<'a> {
                 catalog: present,
                 ..
             } = cluster.describe(false).await?;
+
             let now = BackupTime(cluster.ask(Request::Now).await?);
             let at = options.at.map(|at| match at {
                 RestoreTime::At(time) => time,
                 RestoreTime::Ago(span) => now.minus(span),
             });
             let asked = at.unwrap_or(now);
-            let (until, warnings) = locate(repository, at, now).await?;
+            let newest = repository.newest(PointInTime::END).await?;
+            let newest_backup = newest.map_or(now, |newest| newest.time);
+            let (until, warnings) = locate(repository, at, now, newest_backup).await?;
+
             let planned = async {
                 let (backup, catalog) = choose(
                     repository,
@@ -167,21 +174,23 @@ impl<'a> Restore<'a> {
                     grants: Vec::new(),
                     warnings,
                 };
-                let (parts, keys, restricted_keys, sorter) = Default::default();
                 let mut restore = Restore {
                     cluster,
                     repository,
                     options,
                     meter,
                     present,
-                    parts,
-                    keys,
-                    restricted_keys,
-                    sorter,
+                    parts: Vec::new(),
+                    keys: Vec::new(),
+                    restricted_keys: Vec::new(),
+                    newest_backup,
+                    sorter: Sorter::default(),
                     report,
                 };
+
                 let is_origin = repository.cluster.get() == Some(id);
                 restore.prepare(&backup, catalog, is_origin).await?;
+
                 let newest = repository.newest(until).await?;
                 if options.bucket.is_none() && newest != Some(backup.manifest) {
                     restore.report.warnings.push(NEWER_BUCKETS.to_owned());
@@ -189,6 +198,7 @@ impl<'a> Restore<'a> {
                 restore.warn_of_source(&backup, is_origin).await?;
                 Ok(restore)
             };
+
             match planned.await {
                 Err(error) => Err(with_nearest_times(repository, until, error).await),
                 planned => planned,
@@ -212,12 +222,10 @@ impl<'a> Restore<'a> {
                 "Restoring items",
                 self.meter.read().map_or(0, |compared| compared.done),
             );
+
             for key in &self.keys {
-                if !self
-                    .cluster
-                    .ask::<bool>(Request::CreateKey(key.clone()))
-                    .await?
-                {
+                let is_created: bool = self.cluster.ask(Request::CreateKey(key.clone())).await?;
+                if !is_created {
                     self.report.keys.retain(|id| *id != key.id);
                     self.report
                         .grants
@@ -225,15 +233,21 @@ impl<'a> Restore<'a> {
                     self.report.warnings.push(stays_deleted(key));
                 }
             }
+
             // Before any permission, so that revoked credentials never work.
             for key in &self.restricted_keys {
                 self.cluster
-                    .ask::<bool>(Request::RestrictKey(key.clone()))
+                    .ask::<bool>(Request::RestrictKey {
+                        key: key.clone(),
+                        newest_backup: self.newest_backup,
+                    })
                     .await?;
             }
+
             for (at, part) in self.parts.iter().enumerate() {
                 let id = part.target.open(self.cluster, &self.present).await?;
                 self.report.buckets[at].items = self.write(part, id, false).await?.0;
+
                 // A bucket that is in use keeps its permissions: one that was revoked must not
                 // return with the items.
                 if part.target.is_new() || self.options.bucket.is_none() {
@@ -243,11 +257,8 @@ impl<'a> Restore<'a> {
                         is_imported: original.is_imported && id == original.id,
                         ..original
                     };
-                    for alias in self
-                        .cluster
-                        .ask::<Vec<String>>(Request::Configure(settings))
-                        .await?
-                    {
+                    let taken: Vec<String> = self.cluster.ask(Request::Configure(settings)).await?;
+                    for alias in taken {
                         self.report.warnings.push(format!(
                             "The bucket {id} did not get the name `{alias}`, which another bucket has."
                         ));
@@ -270,6 +281,7 @@ impl<'a> Restore<'a> {
             meter,
             ..
         } = *self;
+
         let mut records = 0_u64;
         for source in &catalog.buckets {
             let damaged = || BackupError::Damaged(Name::Manifest(backup.manifest).to_string());
@@ -283,6 +295,7 @@ impl<'a> Restore<'a> {
                 source,
                 options.into.as_ref().map(Alias::as_str),
             )?;
+
             // The interrupted restore may have been of another time.
             let is_private = matches!(
                 target.state,
@@ -306,18 +319,24 @@ impl<'a> Restore<'a> {
         if options.bucket.is_none() {
             self.check_empty(is_origin).await?;
         }
+
+        // Access is restored only with a whole cluster, or with a bucket that was deleted.
         let is_recreated =
             options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
         if options.bucket.is_none() || is_recreated {
             if !options.revives_access {
                 self.keep_revoked(&mut catalog, backup.manifest).await?;
             }
-            self.plan_keys(catalog.keys, is_origin);
+            let deleted = self.cluster.ask(Request::DeletedKeys).await?;
+            self.plan_keys(catalog.keys, &deleted, is_origin);
             self.plan_grants();
         }
         self.warn_of_side_effects();
+
         self.sort_present_keys().await?;
         self.sort_changes(backup).await?;
+
+        // A dry run reads every object that the restore needs, and counts the changes.
         meter.begin("Comparing items", records);
         for part in &self.parts {
             // No bucket has the id zero.
@@ -348,54 +367,9 @@ impl<'a> Restore<'a> {
         catalog: &mut Catalog,
         chosen: Manifest,
     ) -> Result<(), BackupError> {
-        let repository = self.repository;
         let keys = catalog.keys.clone();
-        let mut has_whole = false;
-        let mut pending: Vec<&mut BucketEntry> = self
-            .parts
-            .iter_mut()
-            .map(|part| &mut part.target.settings)
-            .collect();
-        let mut seen = BTreeSet::from([(chosen.run, chosen.contents)]);
-        let mut unread = None;
-        let mut manifests = repository.written_manifests(PointInTime::END);
-        while !(has_whole && pending.is_empty())
-            && let Some(manifest) = manifests
-                .try_next()
-                .await?
-                .filter(|manifest| *manifest > chosen)
-        {
-            if seen.contains(&(manifest.run, manifest.contents)) {
-                continue;
-            }
-            // A forged manifest could pass an old catalog off as the newest.
-            let read = async {
-                repository.content(Name::Manifest(manifest)).await?;
-                let later: Catalog = repository
-                    .get(Name::Catalog(manifest.run, manifest.contents))
-                    .await?;
-                Ok((later, repository.contents(manifest).await?))
-            };
-            let Some((later, contents)) = intact(read.await)? else {
-                unread.get_or_insert(manifest.time);
-                continue;
-            };
-            seen.insert((manifest.run, manifest.contents));
-            if !has_whole {
-                has_whole = contents.is_whole;
-                catalog.restrict_keys(&later, has_whole);
-            }
-            pending.retain_mut(|bucket| {
-                let same = later
-                    .bucket(bucket.id)
-                    .or_else(|| later.named(&bucket.name()));
-                same.inspect(|same| bucket.restrict_grants(&same.grants))
-                    .is_none()
-            });
-        }
-        self.report.warnings.extend(unread.map(|time| {
-            format!("The backup of {time} cannot be read: what it revokes may return.")
-        }));
+        self.restrict_to_later_backups(catalog, chosen).await?;
+
         let mut revoked: BTreeSet<&str> = keys
             .iter()
             .filter(|key| !catalog.keys.contains(key))
@@ -419,8 +393,73 @@ impl<'a> Restore<'a> {
                     .map(|grant| grant.key.as_str()),
             );
         }
+
         self.report.warnings.extend(revoked.into_iter().map(|key| {
             format!("The key {key} has lost access since the backup, and does not regain it without --revive-access.")
+        }));
+        Ok(())
+    }
+
+    /// Reads the backups after `chosen`, the newest first, until it has seen the last state of all
+    /// keys and of each bucket's grants.
+    async fn restrict_to_later_backups(
+        &mut self,
+        catalog: &mut Catalog,
+        chosen: Manifest,
+    ) -> Result<(), BackupError> {
+        let repository = self.repository;
+        let mut has_whole = false;
+        let mut pending: Vec<&mut BucketEntry> = self
+            .parts
+            .iter_mut()
+            .map(|part| &mut part.target.settings)
+            .collect();
+        let mut seen = BTreeSet::from([(chosen.run, chosen.contents)]);
+        let mut unread = None;
+
+        let mut manifests = repository.written_manifests(PointInTime::END);
+        while !(has_whole && pending.is_empty())
+            && let Some(manifest) = manifests
+                .try_next()
+                .await?
+                .filter(|manifest| *manifest > chosen)
+        {
+            if seen.contains(&(manifest.run, manifest.contents)) {
+                continue;
+            }
+
+            // A forged manifest could pass an old catalog off as the newest.
+            let read = async {
+                repository.content(Name::Manifest(manifest)).await?;
+                let later: Catalog = repository
+                    .get(Name::Catalog(manifest.run, manifest.contents))
+                    .await?;
+                Ok((later, repository.contents(manifest).await?))
+            };
+            let Some((later, contents)) = intact(read.await)? else {
+                unread.get_or_insert(manifest.time);
+                continue;
+            };
+            seen.insert((manifest.run, manifest.contents));
+
+            // Only a backup of the whole cluster shows that a key is gone.
+            if !has_whole {
+                has_whole = contents.is_whole;
+                catalog.restrict_keys(&later, has_whole);
+            }
+            pending.retain_mut(|bucket| {
+                let same = later
+                    .bucket(bucket.id)
+                    .or_else(|| later.named(&bucket.name()));
+                if let Some(same) = same {
+                    bucket.restrict_grants(&same.grants);
+                }
+                same.is_none()
+            });
+        }
+
+        self.report.warnings.extend(unread.map(|time| {
+            format!("The backup of {time} cannot be read: what it revokes may return.")
         }));
         Ok(())
     }
@@ -431,19 +470,10 @@ impl<'a> Restore<'a> {
                 .id()
                 .and_then(|id| self.present.bucket(id))
                 .map_or(&[][..], |bucket| &bucket.grants);
-            for grant in target
-                .settings
-                .grants
-                .iter()
-                .filter(|grant| !held.contains(grant))
-            {
-                if self
-                    .present
-                    .keys
-                    .iter()
-                    .chain(&self.keys)
-                    .any(|key| key.id == grant.key)
-                {
+            for grant in &target.settings.grants {
+                let mut keys = self.present.keys.iter().chain(&self.keys);
+                let has_key = keys.any(|key| key.id == grant.key);
+                if has_key && !held.contains(grant) {
                     let name = target.settings.name();
                     self.report.grants.push(format!(
                         "{} on {name}: {}",
@@ -482,18 +512,17 @@ impl<'a> Restore<'a> {
                 "this is the cluster that was backed up".to_owned(),
             ));
         }
+
         for bucket in &self.present.buckets {
-            if !self
+            let is_target = self
                 .parts
                 .iter()
-                .any(|part| part.target.id() == Some(bucket.id))
-                && self
-                    .cluster
-                    .partitions(bucket.id, "")
-                    .try_next()
-                    .await?
-                    .is_some()
-            {
+                .any(|part| part.target.id() == Some(bucket.id));
+            if is_target {
+                continue;
+            }
+            let first_partition = self.cluster.partitions(bucket.id, "").try_next().await?;
+            if first_partition.is_some() {
                 return Err(BackupError::NotEmpty(format!(
                     "this one has items in `{}`",
                     bucket.name()
@@ -503,7 +532,7 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    fn plan_keys(&mut self, keys: Vec<KeyEntry>, is_origin: bool) {
+    fn plan_keys(&mut self, keys: Vec<KeyEntry>, deleted: &BTreeSet<String>, is_origin: bool) {
         if !is_origin {
             self.restricted_keys.clone_from(&keys);
         }
@@ -523,11 +552,13 @@ impl<'a> Restore<'a> {
                 ));
             }
         }
+
+        // The cluster that was backed up can lack a key only because it has deleted it.
         for key in keys
             .into_iter()
             .filter(|key| self.present.keys.iter().all(|present| present.id != key.id))
         {
-            if is_origin {
+            if is_origin || deleted.contains(&key.id) {
                 self.report.warnings.push(stays_deleted(&key));
             } else if key.secret.is_some() {
                 self.report.keys.push(key.id.clone());
@@ -540,6 +571,7 @@ impl<'a> Restore<'a> {
                 ));
             }
         }
+
         if !self.restricted_keys.is_empty() {
             self.report
                 .warnings
@@ -583,6 +615,7 @@ impl<'a> Restore<'a> {
                 "Listing the cluster's items",
                 self.cluster.ask(Request::Count(vec![id])).await?,
             );
+
             let partitions = self
                 .cluster
                 .partitions(id, filter.prefix())
@@ -590,6 +623,8 @@ impl<'a> Restore<'a> {
             let mut reads = partitions
                 .map_ok(|listed| (listed.key, Keys::After(None)))
                 .try_chunks(PAGE_ITEMS_MAX);
+
+            // Each key enters as a deletion, which stands unless the backup has the item.
             while let Some(reads) = reads.try_next().await.map_err(|failure| failure.1)? {
                 let add = async |record: Record, _| {
                     if record.is_deleted() {
@@ -624,6 +659,7 @@ impl<'a> Restore<'a> {
             "Reading changes",
             buckets.iter().map(|bucket| bucket.change_count()).sum(),
         );
+
         let names = buckets
             .iter()
             .flat_map(|bucket| bucket.changes().map(|name| (bucket.id, name)));
@@ -634,6 +670,7 @@ impl<'a> Restore<'a> {
                 .map(|content| (bucket, name, content))
         };
         let mut objects = stream::iter(names).map(download).buffered(DOWNLOADS_MAX);
+
         while let Some((bucket, name, content)) = objects.try_next().await? {
             let changes: Vec<Record> =
                 decode(&content).ok_or_else(|| BackupError::Damaged(name.to_string()))?;
@@ -669,6 +706,7 @@ impl<'a> Restore<'a> {
             &self.sorter,
             part.target.settings.id,
         )?;
+
         let requests = stream::try_unfold(source, |mut source| async move {
             let mut records = Vec::new();
             let mut bytes = 0;
@@ -692,11 +730,13 @@ impl<'a> Restore<'a> {
                 source,
             )))
         });
+
         let answers = requests.map_ok(|request| {
             self.cluster
                 .ask::<(RestoreCounts, Vec<ChangedItem>)>(request)
         });
         let mut answers = pin!(answers.try_buffered(REQUESTS_MAX));
+
         let mut counts = RestoreCounts::default();
         let mut listed = Vec::new();
         while let Some((counted, changed)) = answers.try_next().await? {
@@ -707,265 +747,9 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// If `error` is about an object, adds the backups before and after `asked` that do not need it.
-/// Those that need it are consecutive, except for the backups of other runs among them.
-async fn with_nearest_times(
-    repository: &Repository,
-    asked: PointInTime,
-    error: BackupError,
-) -> BackupError {
-    let Some(lost) = error.object().and_then(Name::parse) else {
-        return error;
-    };
-    let Ok(manifests) = repository.manifests().try_collect::<Vec<_>>().await else {
-        return error;
-    };
-    let (mut later, earlier): (Vec<_>, Vec<_>) = manifests
-        .into_iter()
-        .partition(|manifest| manifest.point() > asked);
-    later.reverse();
-    let mut times = Vec::new();
-    for mut side in [&earlier[..], &later[..]] {
-        let mut nearest = None;
-        while let Some(&middle) = side.get(side.len() / 2) {
-            if repository
-                .needed(middle)
-                .await
-                .is_ok_and(|names| !names.contains(&lost))
-            {
-                nearest = Some(middle.time.to_string());
-                side = &side[..side.len() / 2];
-            } else {
-                side = &side[side.len() / 2 + 1..];
-            }
-        }
-        times.extend(nearest);
-    }
-    if times.is_empty() {
-        error
-    } else {
-        BackupError::Unrestorable {
-            source: Box::new(error),
-            times: times.join(" and "),
-        }
-    }
-}
-
-/// The place of `at` among the backups, and warnings about the clocks that have dated them.
-async fn locate(
-    repository: &Repository,
-    at: Option<BackupTime>,
-    now: BackupTime,
-) -> Result<(PointInTime, Vec<String>), BackupError> {
-    let newest = repository.newest(PointInTime::END).await?;
-    let newest = newest.map_or(now, |newest| newest.time);
-    let mut warnings = Vec::new();
-    if newest.age_at(now).is_none() {
-        warnings.push(FROM_THE_FUTURE.to_owned());
-    }
-    let Some(at) = at else {
-        return Ok((PointInTime::END, warnings));
-    };
-
-    let matches = repository.matches(at).await?;
-    let is_exact = matches.first().is_some_and(|best| best.time == at);
-    if !is_exact {
-        // No clock has shown this time yet, so it is probably in the wrong zone.
-        if at.age_at(now.max(newest)).is_none() {
-            return Err(BackupError::Future(at, now));
-        }
-        warnings.extend(matches.iter().skip(1).map(|other| {
-            format!(
-                "A clock was set back, so the time that you gave may also mean the backup of {}. \
-                 `troupe backup list` shows their order.",
-                other.time
-            )
-        }));
-    }
-    Ok((PointInTime::among(&matches, at), warnings))
-}
-
-/// The newest backup up to `until` that has the `bucket`, or all buckets, and its catalog
-/// narrowed to that. A damaged backup is an error, and is never passed over for an older one.
-async fn choose(
-    repository: &Repository,
-    bucket: Option<&str>,
-    until: PointInTime,
-    present: &Catalog,
-    asked: BackupTime,
-) -> Result<(Backup, Catalog), BackupError> {
-    let mut manifests = repository.written_manifests(until);
-    let mut passed = None;
-    while let Some(manifest) = manifests.try_next().await? {
-        if passed.replace((manifest.run, manifest.contents))
-            == Some((manifest.run, manifest.contents))
-        {
-            continue;
-        }
-        let contents = repository.contents(manifest).await?;
-        let mut catalog: Catalog = repository
-            .get(Name::Catalog(manifest.run, manifest.contents))
-            .await?;
-        let find = |name: &str| {
-            catalog
-                .named(name)
-                .or_else(|| catalog.bucket(present.named(name)?.id))
-        };
-        match bucket.map(|name| (name, find(name).map(|bucket| bucket.id))) {
-            Some((name, Some(id))) => {
-                catalog.narrow_to(&[id]);
-                // The name that the operator gave decides which bucket of the cluster is meant.
-                if let Some(same) = present
-                    .named(name)
-                    .filter(|same| same.id == id && !same.aliases.is_empty())
-                {
-                    catalog.buckets[0].aliases.clone_from(&same.aliases);
-                }
-                catalog.buckets[0]
-                    .aliases
-                    .sort_by_key(|alias| alias != name);
-            }
-            _ if !contents.is_whole => continue,
-            Some((name, None)) => {
-                let names: Vec<String> = catalog.buckets.iter().map(BucketEntry::name).collect();
-                let names = if names.is_empty() {
-                    "none".to_owned()
-                } else {
-                    names.join(", ")
-                };
-                return Err(BackupError::NotInBackup {
-                    name: name.to_owned(),
-                    time: manifest.time,
-                    names,
-                });
-            }
-            None => {}
-        }
-        return Ok((repository.backup(manifest).await?, catalog));
-    }
-    let what = bucket.map_or("of the whole cluster".to_owned(), |name| {
-        format!("of the bucket `{name}`")
-    });
-    Err(BackupError::NoBackup { what, at: asked })
-}
-
 fn stays_deleted(key: &KeyEntry) -> String {
     format!(
         "The key {} ({:?}) was deleted in this cluster, and stays deleted.",
         key.id, key.name
     )
-}
-
-// Which bucket of the cluster receives a bucket of the backup.
-//
-// A new bucket is filled first, and gets its permissions and names last, so no application sees it
-// half restored. Its id follows from the backup, so that a restore that is run again finds it.
-
-struct Target {
-    /// The settings of a new bucket, under the id that it has in the backup.
-    settings: BucketEntry,
-    state: TargetState,
-    /// Whether it is made beside the original, and so must not take its id.
-    is_copy: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TargetState {
-    /// The bucket is in use.
-    Existing(BucketId),
-    /// An interrupted restore has created it. It `is_private` while no key has a permission on it.
-    Unfinished {
-        id: BucketId,
-        is_private: bool,
-    },
-    Absent,
-}
-
-impl Target {
-    fn find(
-        present: &Catalog,
-        source: &BucketEntry,
-        into: Option<&str>,
-    ) -> Result<Target, BackupError> {
-        let settings = into.map_or_else(
-            || source.clone(),
-            |name| BucketEntry::new(source.id, name.to_owned()),
-        );
-        let mut target = Target {
-            settings,
-            state: TargetState::Absent,
-            is_copy: into.is_some(),
-        };
-        let named = present.named(&target.settings.name());
-        let original = present.bucket(source.id).filter(|_| into.is_none());
-        if let Some((name, _)) = into.zip(named) {
-            return Err(BackupError::NameTaken(name.to_owned()));
-        }
-        // Only an imported bucket can lose its last name, so another one without any has never had
-        // one.
-        let is_nameless =
-            |bucket: &&BucketEntry| bucket.aliases.is_empty() && bucket.local_aliases.is_empty();
-        let made = || {
-            let candidates: Vec<_> = present
-                .buckets
-                .iter()
-                .filter(|bucket| bucket.aliases.is_empty())
-                .collect();
-            let mut ids = target.ids().take_while(|_| !candidates.is_empty());
-            ids.find_map(|id| candidates.iter().copied().find(|bucket| bucket.id == id))
-        };
-        target.state = match named.or(original).or_else(made) {
-            None => TargetState::Absent,
-            Some(bucket)
-                if !bucket.is_imported
-                    && is_nameless(&bucket)
-                    && !is_nameless(&&target.settings) =>
-            {
-                TargetState::Unfinished {
-                    id: bucket.id,
-                    is_private: bucket.grants.is_empty() && bucket.id != source.id,
-                }
-            }
-            Some(_) if target.is_copy => TargetState::Absent,
-            Some(bucket) if bucket.is_imported && !source.is_imported => {
-                return Err(BackupError::Refused(format!(
-                    "the id or the name of the bucket `{}` now belongs to one that Garage manages: restore it with --into",
-                    source.name()
-                )));
-            }
-            Some(bucket) => TargetState::Existing(bucket.id),
-        };
-        Ok(target)
-    }
-
-    fn id(&self) -> Option<BucketId> {
-        match self.state {
-            TargetState::Existing(id) | TargetState::Unfinished { id, .. } => Some(id),
-            TargetState::Absent => None,
-        }
-    }
-
-    fn is_new(&self) -> bool {
-        !matches!(self.state, TargetState::Existing(_))
-    }
-
-    /// Creates the bucket if it is absent.
-    async fn open(&self, cluster: Cluster<'_>, present: &Catalog) -> Result<BucketId, BackupError> {
-        if let Some(id) = self.id() {
-            return Ok(id);
-        }
-        for id in self.ids().filter(|id| present.bucket(*id).is_none()) {
-            if cluster.ask(Request::CreateBucket(id)).await? {
-                return Ok(id);
-            }
-        }
-        Err(BackupError::NameTaken(self.settings.name()))
-    }
-
-    fn ids(&self) -> impl Iterator<Item = BucketId> + use<> {
-        (!self.is_copy)
-            .then_some(self.settings.id)
-            .into_iter()
-            .chain(self.settings.successors())
-    }
 }

@@ -242,13 +242,14 @@ impl Model {
                 self.notes.borrow_mut().insert(*run, *number);
                 encode(&true)
             }
+            Request::DeletedKeys => encode(&Vec::<String>::new()),
             Request::FormerGrants(_) => encode(&None::<Vec<GrantEntry>>),
             Request::Noted(run) => {
                 encode(&Some(self.notes.borrow().get(run).copied().unwrap_or(0)))
             }
             Request::CreateBucket(_)
             | Request::CreateKey(_)
-            | Request::RestrictKey(_)
+            | Request::RestrictKey { .. }
             | Request::Configure(_) => {
                 panic!("the bucket exists")
             }

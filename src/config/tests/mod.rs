@@ -340,10 +340,10 @@ fn limits_under_which_an_item_could_not_be_stored_are_refused() {
          lower `troupe.concurrent_values_max`",
     );
     let text = "metadata_dir = \"/m\"\nreplication_factor = 1\n[troupe]\nvalue_bytes_max = \"1GiB\"\n\
-                item_bytes_max = \"1GiB\"\nconcurrent_values_max = 100_000_000";
+                item_bytes_max = \"1GiB\"\nconcurrent_values_max = 90_000_000";
     assert_eq!(
         parse(text, &[]).unwrap().requests.concurrent_values_max,
-        100_000_000
+        90_000_000
     );
 }
 

@@ -282,6 +282,9 @@ fn no_restore_takes_back_a_key_that_its_cluster_has_deleted() {
             cli.run(&["key", "delete", "app", "--yes"]);
             cli.run(&["bucket", "delete", "mail", "--yes"]);
         }
+        let plan = repository.run(cli, &format!("restore {scope} --revive-access --dry-run"));
+        assert_eq!([&plan["keys"], &plan["grants"]], [&json!([]); 2]);
+
         let report = repository.run(cli, &format!("restore {scope} --revive-access --yes"));
         assert!(
             report["warnings"].to_string().contains("stays deleted"),

@@ -6,6 +6,7 @@ mod conditional;
 mod decrees;
 mod deleted_runs;
 mod expiries;
+mod future_dates;
 mod half_broken;
 mod hangs;
 mod healed;

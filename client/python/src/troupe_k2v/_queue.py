@@ -22,7 +22,8 @@ from ._items import Value
 from ._partition import BasePartition, delete, key_pager, take_until, transact
 from ._transaction import Op, _op
 
-JOB_KEY = re.compile(r"~job/([+0-9][0-9]{12})/\+?0*[0-9a-fA-F]{1,16}/\+?([0-9]+)(L?)/(.+)", re.DOTALL)
+HEX_U64 = r"\+?0*[0-9a-fA-F]{1,16}"
+JOB_KEY = re.compile(rf"~job/([+0-9][0-9]{{12}})/{HEX_U64}(?:-{HEX_U64})?/\+?([0-9]+)(L?)/(.+)", re.DOTALL)
 JOB_NAME_BYTES_MAX = 960
 
 
