@@ -15,7 +15,9 @@ use tokio::time::sleep;
 use troupe_base::clock::{WallMs, monotonic_now, wall_now};
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_base::job;
-use troupe_base::limits::{CLOCK_OFF_MS, EXPIRY_UNIX_MS_MAX, JOB_DELAY_MS_MAX, SORT_KEY_BYTES_MAX};
+use troupe_base::limits::{
+    CLOCK_OFF_MS, DECREE_STAGGER_MS, EXPIRY_UNIX_MS_MAX, JOB_DELAY_MS_MAX, SORT_KEY_BYTES_MAX,
+};
 use troupe_causality::Context;
 use troupe_control::{Command, ControlError};
 use troupe_garbage_collection::expiries::ExpiryPass;
@@ -26,6 +28,9 @@ use troupe_shard::{ItemState, States, WriteError};
 use troupe_store::range::KeyRange;
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::{Snapshot, StoreError, StoreSnapshot};
+
+/// How many other nodes get a turn to record a correction, before a node proposes it itself.
+const TURNS_MAX: usize = 10;
 
 /// Partitions or jobs that are read from one snapshot.
 const PAGE_ROWS: usize = 512;
@@ -43,18 +48,29 @@ impl Engine {
     /// Neither this node nor another one is known to have recorded it.
     pub async fn record_clock_correction(&self, now: WallMs) -> Result<(), ControlError> {
         let known = self.control.snapshot().clock_corrections.count();
+        let is_recorded = || {
+            let snapshot = self.control.snapshot();
+            snapshot.clock_corrections.has_recorded(known, now.0)
+        };
+
+        // All nodes come here at once, and their ballots would preempt each other. So they take
+        // turns, and most find the work done.
+        let rank = self.control.snapshot().voters.range(..self.node).count();
+        for _ in 0..rank.min(TURNS_MAX) {
+            sleep(Duration::from_millis(DECREE_STAGGER_MS)).await;
+            if is_recorded() {
+                return Ok(());
+            }
+        }
+
         let command = Command::RecordClockCorrection {
             known,
             now_ms: now.0,
         };
-        let outcome = self.control.change(command).await;
-
-        // All nodes propose it at once. Those that time out behind the winner have lost nothing.
-        let snapshot = self.control.snapshot();
-        if snapshot.clock_corrections.has_recorded(known, now.0) {
-            return Ok(());
+        match self.control.change(command).await {
+            Err(_) if is_recorded() => Ok(()),
+            outcome => outcome,
         }
-        outcome
     }
 
     /// Restarts the times to live, delays and leases in this node's store that start in the future.

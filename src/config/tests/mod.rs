@@ -336,7 +336,7 @@ fn the_replication_mode_of_old_files_means_factor_and_consistency() {
 fn limits_under_which_an_item_could_not_be_stored_are_refused() {
     check_error(
         "[troupe]\nconcurrent_values_max = 300_000_000",
-        "garage.toml:4: the limits allow an item of 9004201454 bytes, and the store holds items of 4294967295 at most: \
+        "garage.toml:4: the limits allow an item of 10504201454 bytes, and the store holds items of 4294967295 at most: \
          lower `troupe.concurrent_values_max`",
     );
     let text = "metadata_dir = \"/m\"\nreplication_factor = 1\n[troupe]\nvalue_bytes_max = \"1GiB\"\n\
