@@ -147,9 +147,10 @@ impl BackupService {
             }
             Request::CreateBucket(id) => encode(&create_bucket(control, *id).await?),
             Request::CreateKey(key) => encode(&create_key(control, key).await?),
-            Request::RestrictKey { key, newest_backup } => {
-                encode(&restrict_key(control, key, latest()?.0, *newest_backup).await?)
-            }
+            Request::RestrictKey {
+                key,
+                newest_backup_ms,
+            } => encode(&restrict_key(control, key, latest()?.0, *newest_backup_ms).await?),
             Request::DeletedKeys => encode(&deleted_keys(control)),
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
@@ -408,9 +409,9 @@ async fn restrict_key(
     control: &Control,
     key: &KeyEntry,
     now_ms: u64,
-    newest_backup: BackupTime,
+    newest_backup_ms: u64,
 ) -> Result<bool, BackupError> {
-    let Some(commands) = restrictions(control, key, now_ms, newest_backup) else {
+    let Some(commands) = restrictions(control, key, now_ms, newest_backup_ms) else {
         return Ok(false);
     };
     for command in commands {
@@ -423,7 +424,7 @@ fn restrictions(
     control: &Control,
     key: &KeyEntry,
     now_ms: u64,
-    newest_backup: BackupTime,
+    newest_backup_ms: u64,
 ) -> Option<Vec<Command>> {
     let control = control.snapshot();
     let mut commands = Vec::new();
@@ -467,10 +468,10 @@ fn restrictions(
 
     // No backup can know which users have signed out since. A clock that is behind would date the
     // revocation before their credentials.
-    commands.push(if now_ms < newest_backup.0 {
+    commands.push(if now_ms < newest_backup_ms {
         Command::RevokeAllUndated {
             key: id,
-            mark_ms: newest_backup.0,
+            mark_ms: newest_backup_ms,
         }
     } else {
         Command::RevokeAll {

@@ -8,7 +8,7 @@
 
 use crate::catalog::{BucketEntry, Catalog, KeyEntry};
 use crate::error::BackupError;
-use crate::record::{BackupTime, Record, decode, encode};
+use crate::record::{Record, decode, encode};
 use crate::repository::names::RunId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -67,7 +67,7 @@ pub(crate) enum Request {
     /// answer is whether the key exists.
     RestrictKey {
         key: KeyEntry,
-        newest_backup: BackupTime,
+        newest_backup_ms: u64,
     },
     /// The grants that a bucket, or its last successor, had when it was deleted:
     /// `Option<Vec<GrantEntry>>`.

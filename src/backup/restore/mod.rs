@@ -239,7 +239,7 @@ impl<'a> Restore<'a> {
                 self.cluster
                     .ask::<bool>(Request::RestrictKey {
                         key: key.clone(),
-                        newest_backup: self.newest_backup,
+                        newest_backup_ms: self.newest_backup.0,
                     })
                     .await?;
             }
