@@ -167,7 +167,7 @@ fn the_limits_and_a_revocation_of_a_key() {
         "01 01 00 ac02",
     );
     check(
-        ControlState::default().correcting_clock(300),
+        ControlState::default().correcting_clock(0, 300),
         "1a 00",
         "01 ac02",
     );
