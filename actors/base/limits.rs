@@ -349,6 +349,14 @@ pub const CONDITIONAL_BALLOTS_MAX: u32 = 4;
 /// saves a message.
 pub const OFFER_DELAY_US_MAX: u64 = 2000;
 
+/// The shortest round trip, in microseconds, that an early outcome saves. Between nearer nodes the
+/// processor limits the rate of transactions, and one more message would lower it.
+pub const EARLY_OUTCOME_ROUND_TRIP_US_MIN: u64 = 5000;
+
+/// Bytes of the early outcomes of one group. They travel twice, which delays the next group on a
+/// thin link. The other requests wait for the leader's answer.
+pub const EARLY_OUTCOME_BYTES_MAX: usize = 16 << 10;
+
 /// Bytes of a proposal for which a leader waits one more millisecond before it asks another replica
 /// too, up to [`STALLED_AFTER_MS`]. No link's rate is measured, and a wrong guess only costs time
 /// or bytes.
@@ -836,10 +844,6 @@ pub const CHECKPOINT_STEP_BYTES_MAX: usize = 8 << 20;
 /// its own, and the pages that two transactions replace stay in the file as free space.
 pub const CHECKPOINT_STEP_PARTITIONS_MAX: usize = 1_024;
 
-/// Leaves behind a full one in which a checkpoint looks for room before it splits that one. More
-/// gain under 1 % each.
-pub const SHIFT_LEAVES_MAX: usize = 3;
-
 /// Target duration of one checkpoint transaction without its flushes, in milliseconds. If those are
 /// measured to take longer, their time is the target.
 pub const CHECKPOINT_STEP_MS: u64 = 100;
@@ -1288,7 +1292,7 @@ pub const DIAL_STAGGER_MS: u64 = 500;
 /// unless they are configured.
 pub const PEER_ADDRS_MAX: usize = 8192;
 
-// Expiry.
+// ---- Expiry ----
 
 /// The latest time of expiry, in Unix milliseconds: the end of the year 9999. A later one gets 400.
 /// Most likely the client has sent milliseconds for seconds.

@@ -9,7 +9,7 @@
 //!         | 2 ‖ length varint ‖ bytes ‖ expiry varint   bytes that expire
 //!         | 3 ‖ expiry varint                           the tombstone that they become
 //! expiry  = Unix milliseconds + 2^48 × the time to live in seconds, or 0 for a date
-//!         + 2^80 × the milliseconds by which a distrusted clock was ahead, which are nearly always 0
+//!         + 2^80 × the milliseconds by which a distrusted clock was ahead, nearly always 0
 //! ```
 //!
 //! `seen` is encoded as 0 if it equals the newest sibling's time, as in nearly every item.
@@ -98,17 +98,19 @@ impl<'a> Item<'a> {
     /// Decodes an item, borrowing its values; `None` if the bytes are malformed.
     pub fn decode(bytes: &'a [u8]) -> Option<Item<'a>> {
         let (branches, mut rest) = postcard::take_from_bytes::<Vec<Branch<'a>>>(bytes).ok()?;
-        let mut item = Some(Item {
+        let mut item = Item {
             branches,
             ..Item::empty()
-        })
-        .filter(Item::is_well_formed)?;
+        };
+        if !item.is_well_formed() {
+            return None;
+        }
+
+        // The overwritten dots ascend, and no branch covers them.
         while !rest.is_empty() {
-            let mut dot = Dot {
-                writer: WriterId(0),
-                time: 0,
-            };
-            ((dot.writer, dot.time), rest) = postcard::take_from_bytes(rest).ok()?;
+            let ((writer, time), after) = postcard::take_from_bytes(rest).ok()?;
+            rest = after;
+            let dot = Dot { writer, time };
             if item.covers(dot) || item.overwritten.last() > Some(&dot) {
                 return None;
             }

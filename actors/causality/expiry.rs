@@ -172,8 +172,8 @@ impl Item<'_> {
         has_changed
     }
 
-    /// Lets each time to live whose start is dated in the future start at `now`, and returns whether
-    /// there was any. The values keep their dots, so tokens and tags stay valid.
+    /// Lets each time to live whose start is dated in the future start at `now`, and returns
+    /// whether there was any. The values keep their dots, so tokens and tags stay valid.
     ///
     /// No merge undoes this. If `now` is before the true time, the values may end early.
     pub fn restart_future_ttls(&mut self, now: WallMs) -> bool {
@@ -191,10 +191,10 @@ impl Item<'_> {
 
     /// After [`Item::expire`]: fails if a value that is left may have expired at any time.
     pub fn check_unexpired(&self, now: ClusterTime) -> Result<(), TimeUnknown> {
-        now.latest
-            .err()
-            .filter(|_| self.next_expiry().is_some())
-            .map_or(Ok(()), Err)
+        match now.latest {
+            Err(unknown) if self.next_expiry().is_some() => Err(unknown),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Discards the siblings that have certainly expired, as a write does. The context still covers

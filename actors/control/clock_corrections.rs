@@ -71,7 +71,7 @@ impl ClockCorrections {
             };
         }
 
-        // A date that has come locks nobody out. It counts in full, because the correction may have
+        // A date in the past locks nobody out. It counts in full, because the correction may have
         // been the error.
         if date.unix_ms <= now.0 {
             return date.unix_ms;

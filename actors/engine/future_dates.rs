@@ -78,19 +78,19 @@ impl Engine {
     ///
     /// Call it only when an operator has just confirmed this node's clock.
     pub fn restart_future_durations(&self) {
-        let sweep = Sweep {
+        let search = FutureDateSearch {
             engine: self.clone(),
             confirmed: wall_now(),
             began: monotonic_now(),
             restarted: 0,
         };
 
-        self.background_thread.spawn(sweep.run());
+        self.background_thread.spawn(search.run());
     }
 }
 
 /// The search of one node's store.
-struct Sweep {
+struct FutureDateSearch {
     engine: Engine,
     /// The time that the operator has confirmed, at the moment `began`.
     confirmed: WallMs,
@@ -99,7 +99,7 @@ struct Sweep {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum SweepError {
+enum FutureDateError {
     #[error("the cluster's time is not the one that was confirmed")]
     OtherTime,
     #[error(transparent)]
@@ -108,7 +108,7 @@ enum SweepError {
     Write(#[from] WriteError),
 }
 
-impl Sweep {
+impl FutureDateSearch {
     async fn run(mut self) {
         let mut outcome = self.pass().await;
         for _ in 0..RETRIES_MAX {
@@ -132,7 +132,7 @@ impl Sweep {
     }
 
     /// Returns the first error. A shard or a queue that fails holds up no other.
-    async fn pass(&mut self) -> Result<(), SweepError> {
+    async fn pass(&mut self) -> Result<(), FutureDateError> {
         // Jobs come first, because a job that moves takes its time to live along.
         let mut outcome = Ok(());
         for shard in ShardIndex::all() {
@@ -157,7 +157,7 @@ impl Sweep {
         &mut self,
         shard: ShardIndex,
         rows: Vec<ScheduleKey>,
-    ) -> Result<(), SweepError> {
+    ) -> Result<(), FutureDateError> {
         let items = self.read(|snapshot, now| restarted_items(snapshot, rows, now))?;
         let count = items.len();
         let node = self.engine.node;
@@ -172,7 +172,7 @@ impl Sweep {
         Ok(())
     }
 
-    async fn restart_queues(&mut self, shard: ShardIndex) -> Result<(), SweepError> {
+    async fn restart_queues(&mut self, shard: ShardIndex) -> Result<(), FutureDateError> {
         let mut outcome = Ok(());
         let mut after = None;
         loop {
@@ -192,7 +192,7 @@ impl Sweep {
     }
 
     /// Moves one job at a time, so that they keep their order also if several nodes do this.
-    async fn restart_jobs(&mut self, queue: &Partition) -> Result<(), SweepError> {
+    async fn restart_jobs(&mut self, queue: &Partition) -> Result<(), FutureDateError> {
         let hash = queue.hash;
         let mut range = JobKey::pending_range(self.now()?);
         loop {
@@ -209,7 +209,11 @@ impl Sweep {
         }
     }
 
-    async fn restart_job(&mut self, queue: &Partition, key: SortKey) -> Result<(), SweepError> {
+    async fn restart_job(
+        &mut self,
+        queue: &Partition,
+        key: SortKey,
+    ) -> Result<(), FutureDateError> {
         let Some(action) = requeue_if_ahead(&key, self.now()?) else {
             return Ok(());
         };
@@ -236,14 +240,14 @@ impl Sweep {
         let now = self.now()?;
         let mut new_keys = results.iter().filter_map(|result| result.sort_key.as_ref());
         if new_keys.any(|key| requeue_if_ahead(key, now).is_some()) {
-            return Err(SweepError::OtherTime);
+            return Err(FutureDateError::OtherTime);
         }
         self.restarted += 1;
         Ok(())
     }
 
-    /// The latest time that it can be. Fails if the confirmed clock is outvoted, or has jumped since.
-    fn now(&self) -> Result<WallMs, SweepError> {
+    /// The latest time that it can be. Fails if the confirmed clock is outvoted, or has jumped.
+    fn now(&self) -> Result<WallMs, FutureDateError> {
         let elapsed = monotonic_now().saturating_duration_since(self.began);
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         let confirmed = WallMs(self.confirmed.0.saturating_add(elapsed_ms));
@@ -251,7 +255,7 @@ impl Sweep {
             Ok(latest) if latest.0.abs_diff(confirmed.0) <= CLOCK_OFF_MS => {
                 Ok(latest.max(confirmed))
             }
-            Ok(_) | Err(_) => Err(SweepError::OtherTime),
+            Ok(_) | Err(_) => Err(FutureDateError::OtherTime),
         }
     }
 
@@ -259,7 +263,7 @@ impl Sweep {
     fn read<T>(
         &self,
         step: impl FnOnce(&StoreSnapshot<'_>, WallMs) -> Result<T, StoreError>,
-    ) -> Result<T, SweepError> {
+    ) -> Result<T, FutureDateError> {
         // The time is read second, so that nothing in the snapshot has started after it.
         let snapshot = self.engine.shards.store().snapshot()?;
         Ok(step(&snapshot, self.now()?)?)

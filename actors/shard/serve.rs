@@ -1,12 +1,14 @@
 //! The receiving side of a merge.
 
-use super::message::{self, MergeAnswer, MergeRequest};
+use super::message::{MergeAnswer, MergeRequest, MergedProposal};
+use super::short_clock;
 use super::{Register, Shards, States, WriteError};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::mutation;
 use troupe_transport::{PeerService, Refusal};
 
 /// Whether this node holds a replica of a shard in any live layout version.
@@ -31,6 +33,12 @@ impl PeerService for MergeServer {
         let holds = Arc::clone(&self.holds);
         async move {
             let merges = MergeRequest::decode(&body).map_err(|_| Refusal::Malformed)?;
+            let proposals: Vec<_> = merges
+                .iter()
+                .map(|merge| (merge.shard, merge.proposal))
+                .collect();
+
+            // `refusals` has an entry for each merge: `None` if it goes to its shard.
             let mut taken = Vec::new();
             let mut refusals = Vec::new();
             for merge in merges {
@@ -39,20 +47,33 @@ impl PeerService for MergeServer {
                     true => restored(&shards, merge),
                     false => Err(MergeAnswer::Refused(WriteError::NotHere)),
                 };
-                refusals.push(states.map(|states| taken.push((shard, states))).err());
+                match states {
+                    Ok(states) => {
+                        taken.push((shard, states));
+                        refusals.push(None);
+                    }
+                    Err(refusal) => refusals.push(Some(refusal)),
+                }
             }
-            let mut outcomes =
-                shards
-                    .merge_all(taken)
-                    .await
-                    .into_iter()
-                    .map(|outcome| match outcome {
-                        Ok(()) => MergeAnswer::Stored,
-                        Err(error) => MergeAnswer::Refused(error),
-                    });
-            let answers = refusals
+
+            // The shards' outcomes fill those gaps, so the answers have the order of the merges.
+            let outcomes = shards.merge_all(taken).await;
+            let mut outcomes = outcomes.into_iter().map(|outcome| match outcome {
+                Ok(()) => MergeAnswer::Stored,
+                Err(error) => MergeAnswer::Refused(error),
+            });
+            let answers: Vec<_> = refusals
                 .into_iter()
-                .filter_map(|refusal| refusal.or_else(|| outcomes.next()));
+                .filter_map(|refusal| refusal.or_else(|| outcomes.next()))
+                .collect();
+
+            for ((shard, proposal), answer) in proposals.into_iter().zip(&answers) {
+                let is_stored = *answer == MergeAnswer::Stored;
+                mutation!(RefusedProposalCountsAsStored => let is_stored = true);
+                if is_stored && let Some(proposal) = proposal {
+                    shards.published(shard).set_stored_proposal(proposal.id);
+                }
+            }
             Ok(MergeAnswer::encode_all(answers).into())
         }
         .boxed()
@@ -75,7 +96,12 @@ fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer>
         omitted,
         proposal,
     } = merge;
-    if let Some(id) = proposal {
+
+    if let Some(MergedProposal {
+        id,
+        is_omitted: true,
+    }) = proposal
+    {
         let Register { accepted, open, .. } = shards.register(shard);
         let proposed = open
             .filter(|_| accepted == id)
@@ -84,11 +110,12 @@ fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer>
         states.items = states.replace_values_of(&proposed, |value| value);
         states.outcomes = proposed.outcomes.clone();
     }
+
     let Some(omitted) = omitted else {
         return Ok(states);
     };
     let own = shards.clock(shard);
     let clock =
-        message::restore(&states.clock, omitted, &own).ok_or(MergeAnswer::OtherClock(own))?;
+        short_clock::restore(&states.clock, omitted, &own).ok_or(MergeAnswer::OtherClock(own))?;
     Ok(States { clock, ..states })
 }

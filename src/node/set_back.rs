@@ -7,8 +7,8 @@ use troupe_control::ControlError;
 use troupe_engine::Engine;
 use troupe_integrity::data_loss::{last_restore_ms, record_restore};
 
-/// Records a correction whenever the time has gone far back, also during a stop, and when the clocks
-/// are set after a restore. Never returns.
+/// Records a correction whenever the time has gone far back, also during a stop, and when the
+/// clocks are set after a restore. Never returns.
 pub(super) async fn watch(engine: Engine, dir: PathBuf) {
     loop {
         if let Some(now) = engine.shards.time().set_back_to()

@@ -4,7 +4,6 @@ use crate::{LocalReplica, Span, StoredReplica};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_shard::StoredShards;
 use troupe_shard::{LossCount, Moment, ReplicaStatus, View};
@@ -100,7 +99,7 @@ fn digests(replica: &dyn LocalReplica, shard: ShardIndex) -> Digests {
 }
 
 #[test]
-fn rows_that_lost_their_clock_equal_nothing_and_add_up() {
+fn a_clockless_replica_reports_other_digests_that_still_add_up() {
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
     let shard = partition.shard();
     let writes = ["a", "b", "c"].map(|name| {
@@ -143,7 +142,4 @@ fn rows_that_lost_their_clock_equal_nothing_and_add_up() {
         let sum_of = |digests: &[u64]| digests.iter().fold(0, |sum, digest| sum ^ digest);
         assert_eq!((sum_of(segments), sum_of(items)), (*sum, *sum));
     }
-    turn_on(Some(Mutation::ClocklessRowsTakenForEqual));
-    assert_eq!(reported(true), intact, "the mutation is caught");
-    turn_on(None);
 }

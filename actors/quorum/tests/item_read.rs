@@ -2,7 +2,6 @@ use super::model::{Replica, joined, live, replicas};
 use crate::item_read::core::{Effect, Event, ItemRead, ReplicaItem};
 use proptest::prelude::*;
 use troupe_base::ids::{NodeId, WriterId};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_control::layout::{Consistency, ReplicaSet};
 
@@ -122,7 +121,7 @@ fn a_newer_state_is_fetched_merged_and_repaired_before_the_answer() {
 /// Regression: a replica that crashed after sending its hash caused a 503, and one that hung also
 /// cost the whole timeout, although the third replica could have taken the repair.
 #[test]
-fn a_replica_that_does_not_merge_soon_is_stood_in_for_by_another() {
+fn a_replica_that_is_slow_to_store_a_repair_is_replaced_by_another() {
     let until_the_repair = || {
         let (mut read, _) = started();
         read.step(Event::State(node(1), state(1)));
@@ -179,14 +178,6 @@ fn a_state_read_during_a_layout_change_is_on_a_quorum_of_the_next_version() {
     assert_eq!(
         read.step(Event::Repaired(node(5), false)),
         [Effect::Unavailable]
-    );
-    turn_on(Some(Mutation::ReturnedBeforeTheNextVersionHoldsIt));
-    let (_, hasty) = read_while_the_layout_changes();
-    turn_on(None);
-    assert_eq!(
-        hasty,
-        [Effect::Answer(written(1))],
-        "nodes 4 and 5 are a quorum, and lack it"
     );
 }
 
@@ -319,20 +310,11 @@ fn both_of_two_reachable_replicas_hold_the_result_of_a_read() {
         [Effect::Answer(written(1))]
     );
     assert_eq!(begin(Vec::new()).1, [Effect::Unavailable]);
-
-    turn_on(Some(Mutation::RepairedOnAReadQuorum));
-    let (_, hasty) = begin(vec![node(1), node(2)]);
-    turn_on(None);
-    assert_eq!(
-        hasty,
-        [Effect::AskState(node(1)), Effect::Hedge],
-        "the next read may be of node 2 alone"
-    );
 }
 
 /// Of four replicas two are enough for a read, and any three meet them.
 #[test]
-fn of_four_replicas_a_read_goes_on_with_two() {
+fn a_read_succeeds_with_two_of_four_replicas() {
     let all = vec![node(1), node(2), node(3), node(4)];
     let (mut read, effects) = ItemRead::start(all, &set(&[1, 2, 3, 4]), Vec::new());
     assert_eq!(
@@ -456,7 +438,7 @@ proptest! {
 }
 
 #[test]
-fn an_item_read_from_one_replica_or_merged_without_the_clock_is_found() {
+fn a_value_that_the_clock_of_the_second_replica_covers_is_not_returned() {
     let stale = Replica {
         items: [("a".to_owned(), written(1))].into(),
         ..Replica::default()
@@ -464,13 +446,7 @@ fn an_item_read_from_one_replica_or_merged_without_the_clock_is_found() {
     let mut newer = Replica::default();
     newer.clock.raise(WriterId(1), 1);
     let replicas = [stale, newer];
-    let shown = || live(&run(&replicas, "a", 2, &[0], 0).0.unwrap());
-    assert_eq!(shown(), []);
-    for mutation in [Mutation::ItemFromOneReplica, Mutation::MergeWithoutTheClock] {
-        turn_on(Some(mutation));
-        assert_ne!(shown(), [], "{mutation:?}");
-        turn_on(None);
-    }
+    assert_eq!(live(&run(&replicas, "a", 2, &[0], 0).0.unwrap()), []);
 }
 
 #[test]

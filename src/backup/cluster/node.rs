@@ -82,6 +82,7 @@ impl BackupService {
                 .latest
                 .map_err(|unknown| BackupError::Unavailable(unknown.to_string()))
         };
+
         Ok(match request {
             Request::Describe { with_secrets } => {
                 latest()?;
@@ -213,6 +214,7 @@ impl BackupService {
         let mut range = KeyRange::prefix(prefix);
         after.inspect(|after| range.pass(after.as_str()));
         let mut index = self.replicas.index(bucket, range, None);
+
         let mut page = Vec::new();
         let mut bytes = 0;
         while bytes < PAGE_BYTES_MAX
@@ -239,6 +241,7 @@ impl BackupService {
             self.page(Partition::new(bucket, key.clone()), keys, reads.len() == 1)
         });
         let mut read = stream::iter(read).buffered(PARTITION_READS_MAX);
+
         let mut pages = Vec::new();
         let mut bytes = 0;
         while bytes < MESSAGE_BYTES
@@ -279,6 +282,7 @@ impl BackupService {
             item_bytes_max,
             ..PageLimits::default()
         };
+
         let mut page = ItemsPage::default();
         let mut bytes = 0;
         while !page.is_last && bytes < bytes_max {
@@ -295,6 +299,7 @@ impl BackupService {
                 page.items
                     .push((record, item_digest(partition.hash, key, item)));
             };
+
             let progress = match keys {
                 Keys::After(_) => {
                     self.replicas
@@ -364,6 +369,7 @@ async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupErr
         limits,
         ..
     } = *key;
+
     let snapshot = control.snapshot();
     // An import would update a key that exists, which a follower may have revoked meanwhile.
     let command = if key.is_imported && snapshot.key_by_id(id).is_none() {
@@ -389,6 +395,7 @@ async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupErr
         }
     };
     drop(snapshot);
+
     match control.change(command).await {
         Err(ControlError::KeyIdTaken(id)) => Ok(control.snapshot().key_by_id(*id).is_some()),
         created => Ok(created.map(|()| true)?),
@@ -430,6 +437,7 @@ fn restrictions(
     let mut commands = Vec::new();
     let present = control.key(&key.id)?;
     let id = present.id;
+
     // Without the mark, the key would outlive its deletion in Garage.
     if key.is_imported && !control.imported.contains(&Imported::Key(id)) {
         let changes = vec![ImportChange::Key {
@@ -444,6 +452,7 @@ fn restrictions(
             changes,
         });
     }
+
     let lacking = |present: Option<NonZeroU64>, wanted: Option<NonZeroU64>| {
         wanted.filter(|_| present.is_none()).map(Some)
     };
@@ -501,6 +510,7 @@ fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, Bac
     let id = wanted.id;
     let mut commands = Vec::new();
     let present = control.bucket(id).ok_or(ControlError::NoSuchBucket(id))?;
+
     let quotas = Quotas {
         bytes_max: present.quotas.bytes_max.or(wanted.quotas.bytes_max),
         items_max: present.quotas.items_max.or(wanted.quotas.items_max),
@@ -514,6 +524,7 @@ fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, Bac
             rules: wanted.cors_rules.clone(),
         });
     }
+
     for grant in &wanted.grants {
         let Some(key) = control.key(&grant.key) else {
             continue;
@@ -554,6 +565,7 @@ fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, Bac
             prefix,
         }));
     }
+
     for (key, alias) in &wanted.local_aliases {
         let name = (key.parse()?, alias.parse()?);
         if !present.local_aliases.contains(&name) {
@@ -570,6 +582,7 @@ fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, Bac
             commands.push(Command::AddGlobalAlias { id, alias });
         }
     }
+
     if wanted.is_imported {
         commands.push(Command::Import {
             revision: control.import_revision,

@@ -19,7 +19,11 @@ const ADDITIONS: &[(&str, &str)] = &[
     ),
     (
         "actors/store/integrity/lost_files.rs",
-        "reads a data file before LMDB maps it, and the witness",
+        "reads a data file before LMDB maps it",
+    ),
+    (
+        "actors/store/integrity/witness.rs",
+        "the file that proves a clean close",
     ),
     (
         "actors/store/journalled/folders.rs",
@@ -42,6 +46,10 @@ const ADDITIONS: &[(&str, &str)] = &[
         "what the shells of a thread's shards send together",
     ),
     (
+        "actors/anti_entropy/pace.rs",
+        "the rests between the actor's reads and merges",
+    ),
+    (
         "actors/garbage_collection/expiries/mod.rs",
         "the tasks that delete expired values, on the thread that it is given",
     ),
@@ -56,6 +64,10 @@ const ADDITIONS: &[(&str, &str)] = &[
     (
         "actors/engine/last_time.rs",
         "the file with the time of the last run",
+    ),
+    (
+        "actors/engine/future_dates.rs",
+        "the task that restarts durations after a clock was ahead",
     ),
     ("actors/store/readers.rs", "threads that wait for the disk"),
     (

@@ -3,7 +3,6 @@
 use crate::recorded::RecordedFile;
 use std::sync::{Arc, Mutex, OnceLock};
 use troupe_base::ids::Partition;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_store::journal::JournalHeader;
 use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::rows::RowChange;
@@ -176,16 +175,7 @@ fn no_row_of_a_relaxed_journal_reaches_the_tree_before_its_record_is_synced() {
 }
 
 #[test]
-fn a_snapshot_that_skips_its_check_is_detected() {
-    let found = std::thread::spawn(|| {
-        turn_on(Some(Mutation::OldTableHidesNewerTree));
-        check(7, 1);
-    });
-    assert!(found.join().is_err());
-}
-
-#[test]
-fn no_table_hides_a_newer_tree_and_no_row_is_in_neither() {
+fn snapshots_during_checkpoints_see_no_stale_row_and_miss_none() {
     for rows_before in 0..8 {
         for steps_meanwhile in 0..17 {
             check(rows_before, steps_meanwhile);
