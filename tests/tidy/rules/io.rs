@@ -65,10 +65,6 @@ const ADDITIONS: &[(&str, &str)] = &[
         "actors/engine/last_time.rs",
         "the file with the time of the last run",
     ),
-    (
-        "actors/engine/future_dates.rs",
-        "the task that restarts durations after a clock was ahead",
-    ),
     ("actors/store/readers.rs", "threads that wait for the disk"),
     (
         "actors/base/machine.rs",
