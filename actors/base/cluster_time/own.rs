@@ -146,6 +146,7 @@ impl OwnClock {
             return OwnClock::resumed(now, saved);
         }
 
+        // A clock that falls far behind gets a mark, and keeps it through further jumps.
         let is_far_before = |other| wall.saturating_add_unsigned(CLOCK_CORRECTION_MS_MAX) < other;
         let behind = self.behind.unwrap_or(Behind {
             mark: certain_before,
@@ -165,6 +166,8 @@ impl OwnClock {
         if started_ahead {
             self.without_jump = wall.max(self.proven());
         }
+
+        // Drift is followed, and a clock that has jumped back to its old time is right again.
         if !is_jump(self.without_jump, wall) {
             self.without_jump = wall;
         }

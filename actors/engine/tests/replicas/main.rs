@@ -7,6 +7,7 @@ mod decrees;
 mod deleted_runs;
 mod expiries;
 mod forwarded;
+mod future_dates;
 mod half_broken;
 mod hangs;
 mod healed;
