@@ -30,7 +30,7 @@ pub use expiry::Expiry;
 pub use item::{Branch, Item, Sibling, Value};
 pub use marker::{MarkerError, SeenMarker};
 pub use seal::TokenKey;
-pub use stamp::{NodeTag, Stamp, StoreChange, Timeline};
+pub use stamp::{HistoryStamp, NodeTag, StoreChange, Timeline};
 pub use state_hash::{ETag, MalformedETag};
 pub use token::{SeenItem, TokenError};
 

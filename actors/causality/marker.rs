@@ -1,7 +1,7 @@
 //! Seen markers: a range poller's position in a shard's history.
 
 use super::seal::{Binding, SealError, SealPurpose, TokenKey};
-use super::stamp::{STAMPED, Stamp};
+use super::stamp::{HistoryStamp, STAMPED};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::MARKER_BYTES_MAX;
@@ -16,7 +16,7 @@ use troupe_base::limits::MARKER_BYTES_MAX;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenMarker {
     /// The pairs, in any order. Two of them may hold the time of issue and a flag instead of a
-    /// position. The pairs of a [`Stamp`] may follow.
+    /// position. The pairs of a [`HistoryStamp`] may follow.
     pub seen: Vec<(WriterId, u64)>,
 }
 
@@ -89,16 +89,16 @@ impl SeenMarker {
 
     /// The same marker with this stamp, as a client of PollRange holds it.
     #[must_use]
-    pub fn stamped(&self, stamp: &Stamp) -> SeenMarker {
+    pub fn stamped(&self, stamp: &HistoryStamp) -> SeenMarker {
         SeenMarker {
             seen: [&self.seen[..self.stamp_start()], &stamp.to_pairs()].concat(),
         }
     }
 
     /// Removes the stamp, if the marker has one.
-    pub fn take_stamp(&mut self) -> Option<Stamp> {
+    pub fn take_stamp(&mut self) -> Option<HistoryStamp> {
         let start = self.stamp_start();
-        Stamp::from_pairs(&self.seen.split_off(start))
+        HistoryStamp::from_pairs(&self.seen.split_off(start))
     }
 
     fn stamp_start(&self) -> usize {

@@ -60,7 +60,7 @@ impl NodeTag {
 
 /// The last change of each node from which a follower may have received something.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Stamp {
+pub struct HistoryStamp {
     pub changes: Vec<(NodeTag, StoreChange)>,
     /// If a shard's replicas still have this many of `changes`, they have all that the follower
     /// has seen of the shard.
@@ -69,7 +69,7 @@ pub struct Stamp {
     pub issued: WallMs,
 }
 
-impl Stamp {
+impl HistoryStamp {
     /// The change that it names for `node`.
     pub fn change_at(&self, node: NodeId) -> Option<StoreChange> {
         let tag = NodeTag::of(node);
@@ -89,8 +89,8 @@ impl Stamp {
         pairs
     }
 
-    /// The inverse of [`Stamp::to_pairs`]; `None` if the pairs are no stamp.
-    pub fn from_pairs(pairs: &[(WriterId, u64)]) -> Option<Stamp> {
+    /// The inverse of [`HistoryStamp::to_pairs`]; `None` if the pairs are no stamp.
+    pub fn from_pairs(pairs: &[(WriterId, u64)]) -> Option<HistoryStamp> {
         let [(STAMPED, head), nodes @ ..] = pairs else {
             return None;
         };
@@ -101,7 +101,7 @@ impl Stamp {
             };
             (NodeTag((high >> 32) as u32), change)
         };
-        Some(Stamp {
+        Some(HistoryStamp {
             changes: nodes.iter().map(unpack).collect(),
             needed: head.to_le_bytes()[0],
             issued: WallMs(head >> 8),
@@ -125,7 +125,7 @@ mod tests {
                 (NodeTag(node), StoreChange { timeline, position: position & LOW_48_BITS })
             };
             let changes = changes.into_iter().map(change).collect();
-            let stamp = Stamp { changes, needed, issued: WallMs(issued) };
+            let stamp = HistoryStamp { changes, needed, issued: WallMs(issued) };
             let plain = SeenMarker { seen: vec![(WriterId(1), 2)] };
 
             let mut marker = plain.stamped(&stamp).issued_at(WallMs(3));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use troupe_base::change_signal::ChangeListener;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
-use troupe_causality::Stamp;
+use troupe_causality::HistoryStamp;
 use troupe_causality::{Item, SeenMarker};
 use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_polls::bucket_watch::{LoggedChanges, WatchedBuckets};
@@ -438,7 +438,7 @@ impl Replicas {
     }
 
     /// See [`fresh_stamp`].
-    pub async fn stamp(&self, partition: &Partition) -> Result<Stamp, ReadError> {
+    pub async fn stamp(&self, partition: &Partition) -> Result<HistoryStamp, ReadError> {
         fresh_stamp(self.router(), partition.shard()).await
     }
 

@@ -18,7 +18,7 @@ use troupe_base::limits::{
 };
 use troupe_base::mutation;
 use troupe_base::process::used_shards;
-use troupe_causality::{SeenMarker, Stamp};
+use troupe_causality::{HistoryStamp, SeenMarker};
 use troupe_control::layout::ShardSet;
 use troupe_quorum::ReadError;
 use troupe_quorum::index::{IndexEntry, IndexPages};
@@ -32,7 +32,7 @@ pub struct BucketPosition {
     /// A cursor in the change log of each node.
     pub logs: Vec<LogPosition>,
     /// Covers all that the client holds; `None` if that is nothing.
-    pub stamp: Option<Stamp>,
+    pub stamp: Option<HistoryStamp>,
     /// While the bucket is being listed: the last partition that was sent, or nothing before the
     /// first. If only a part of it was sent, also the last sort key.
     pub listed_upto: Option<(String, Option<SortKey>)>,
@@ -54,7 +54,7 @@ pub struct BucketFeed {
     next_reset: ResetReason,
     stamps: StampKeeper,
     /// See [`BucketPosition::stamp`].
-    stamp: Option<Stamp>,
+    stamp: Option<HistoryStamp>,
     /// The logs that the watch had cursors in when the replicas were last asked about the stamp.
     checked_logs: Vec<LogId>,
     emitted: Option<BucketPosition>,

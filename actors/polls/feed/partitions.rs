@@ -27,7 +27,7 @@ use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, Partition, PartitionHash, SortKey};
 use troupe_base::limits::{PAGE_BYTES_MAX, WATCH_MARKER_RENEWAL_S, WATCH_PARTITIONS_AHEAD};
 use troupe_base::mutation;
-use troupe_causality::{SeenMarker, Stamp};
+use troupe_causality::{HistoryStamp, SeenMarker};
 use troupe_quorum::ReadError;
 use troupe_quorum::router::Router;
 use troupe_shard::{PollError, Watched};
@@ -45,7 +45,7 @@ pub struct PartitionPosition {
     /// The marker of a read that has not ended, and the last key that it covers.
     pub unfinished: Option<(SeenMarker, Option<SortKey>)>,
     /// Together they cover all that the client holds. It may bring several, and gets one back.
-    pub stamps: Vec<Stamp>,
+    pub stamps: Vec<HistoryStamp>,
 }
 
 /// What a client holds of a partition.
@@ -522,7 +522,7 @@ fn positions(partitions: &[WatchedPartition]) -> PartitionPositions {
 }
 
 /// One stamp stands for all partitions, which keeps the event id short.
-fn set_stamp(partitions: &mut [WatchedPartition], stamp: &Stamp) {
+fn set_stamp(partitions: &mut [WatchedPartition], stamp: &HistoryStamp) {
     for watched in partitions {
         watched.position.stamps = vec![stamp.clone()];
     }

@@ -22,7 +22,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::limits::EXPIRY_UNIX_MS_MAX;
 use troupe_base::mutation;
-use troupe_causality::{Expiry, Item, SeenMarker, Stamp};
+use troupe_causality::{Expiry, HistoryStamp, Item, SeenMarker};
 use troupe_control::layout::Layout;
 use troupe_quorum::ReadError;
 use troupe_quorum::local_replica::{self, PageRequest};
@@ -108,7 +108,7 @@ enum State {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PagePart<'a> {
     /// Covers this page and all earlier ones.
-    Stamp(&'a Stamp),
+    Stamp(&'a HistoryStamp),
     /// On the first page: the next seen marker. It is valid once the client has all items.
     Marker(&'a SeenMarker),
     /// An item that the client has not seen, in key order. It may be a tombstone.
@@ -477,10 +477,11 @@ fn remote_changes<'r>(
 
     async move {
         let body = answer.await.ok()?;
-        let answer = ChangesAnswer::decode(&body)
-            .ok()
-            .filter(|answer| answer.may_vote)?;
+        let answer = ChangesAnswer::decode(&body).ok()?;
         router.history().hear(node, answer.progress);
+        if !answer.may_vote {
+            return None;
+        }
 
         let since = match answer.since {
             WireSince::Everything => RowsSince::Everything,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_causality::{Stamp, StoreChange};
+use troupe_causality::{HistoryStamp, StoreChange};
 use troupe_control::layout::{ReplicaSet, ShardSet};
 
 /// What the nodes that have answered say of their histories.
@@ -42,7 +42,7 @@ impl Witness {
     }
 }
 
-/// [`Stamp::needed`] for a stamp that names `named` replicas of `set`.
+/// [`HistoryStamp::needed`] for a stamp that names `named` replicas of `set`.
 pub(super) fn needed(set: &ReplicaSet, named: usize) -> usize {
     (named + 1).saturating_sub(set.majority()).max(1)
 }
@@ -55,7 +55,7 @@ pub(super) fn has_quorum(shard: ShardIndex, set: &ReplicaSet, witnesses: &Witnes
 
 /// The verdict on one shard, whose read set is `set`.
 pub(super) fn judge(
-    stamp: &Stamp,
+    stamp: &HistoryStamp,
     shard: ShardIndex,
     set: &ReplicaSet,
     witnesses: &Witnesses,
@@ -115,7 +115,7 @@ mod tests {
         let set = ReplicaSet::new(&nodes, Consistency::Consistent);
 
         let changes = named.bytes().map(|it| (NodeTag::of(node(it)), change(it)));
-        let stamp = Stamp {
+        let stamp = HistoryStamp {
             changes: changes.collect(),
             needed: needed(&set, named.len()).try_into().unwrap(),
             issued: WallMs(0),

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::HISTORY_ENTRIES_MAX;
-use troupe_causality::{NodeTag, Stamp, StoreChange};
+use troupe_causality::{HistoryStamp, NodeTag, StoreChange};
 use troupe_control::layout::{Layout, ReplicaSet, ShardSet};
 use troupe_quorum::ReadError;
 use troupe_quorum::history::{self, HeardMark, HistoryQuery};
@@ -26,7 +26,7 @@ pub struct StampKeeper {
     router: Arc<Router>,
     shards: ShardSet,
     /// What the follower holds, each for some shards. After a renewal it is one for all.
-    stamps: Vec<(ShardSet, Stamp)>,
+    stamps: Vec<(ShardSet, HistoryStamp)>,
     /// Earlier answers of peers may be from before a rollback.
     since: HeardMark,
     scope: Option<Scope>,
@@ -42,7 +42,7 @@ struct Scope {
     nodes: Vec<NodeId>,
     /// Whether some shard is on its way to other nodes.
     is_moving: bool,
-    /// The number of nodes in the last stamp, and its [`Stamp::needed`].
+    /// The number of nodes in the last stamp, and its [`HistoryStamp::needed`].
     needed: Option<(usize, u8)>,
 }
 
@@ -50,7 +50,10 @@ struct Scope {
 ///
 /// # Errors
 /// [`ReadError::Unavailable`].
-pub async fn fresh_stamp(router: &Arc<Router>, shard: ShardIndex) -> Result<Stamp, ReadError> {
+pub async fn fresh_stamp(
+    router: &Arc<Router>,
+    shard: ShardIndex,
+) -> Result<HistoryStamp, ReadError> {
     let mut keeper = StampKeeper::new(router, [shard].into_iter().collect());
     keeper.ask_next_time();
     keeper.renew().await
@@ -71,7 +74,7 @@ impl StampKeeper {
     }
 
     /// Adds a stamp that the follower has brought for some of its shards.
-    pub(crate) fn add(&mut self, shards: ShardSet, stamp: &Stamp) {
+    pub(crate) fn add(&mut self, shards: ShardSet, stamp: &HistoryStamp) {
         match self.stamps.iter_mut().find(|(_, held)| held == stamp) {
             Some((covered, _)) => covered.extend_with(&shards),
             None => self.stamps.push((shards, stamp.clone())),
@@ -93,13 +96,22 @@ impl StampKeeper {
     ///
     /// # Errors
     /// [`PollError::MarkerLost`], once for each loss. [`ReadError::Unavailable`].
-    pub(crate) async fn renew(&mut self) -> Result<Stamp, ReadError> {
+    pub(crate) async fn renew(&mut self) -> Result<HistoryStamp, ReadError> {
         let layout = self.router.layout();
         let versions = (layout.oldest_live(), layout.version().number);
         let known = self.scope.take().filter(|it| it.versions == versions);
         let mut scope = known.unwrap_or_else(|| self.scope_in(&layout));
 
         let mut heard = self.heard(&scope);
+        let is_dropped = |node: &NodeId| {
+            !heard.contains_key(node)
+                && self.named(*node).next().is_some()
+                && self.kept_change(*node).is_none()
+        };
+        if scope.nodes.iter().any(is_dropped) {
+            scope.needed = None;
+        }
+
         self.lost = ShardSet::default();
         if self.needs_witnesses(&layout, &scope, &heard) {
             // Boxed, so that a waiting follower does not carry the memory for it.
@@ -130,7 +142,7 @@ impl StampKeeper {
     }
 
     /// Extends a stamp that was just renewed over a snapshot that this node has taken since.
-    pub(crate) fn with_own_progress(&self, mut stamp: Stamp) -> Stamp {
+    pub(crate) fn with_own_progress(&self, mut stamp: HistoryStamp) -> HistoryStamp {
         let own = NodeTag::of(self.router.node());
         let last = self.router.shards().store().timelines().last_change();
         for (_, change) in stamp.changes.iter_mut().filter(|(node, _)| *node == own) {
@@ -171,6 +183,22 @@ impl StampKeeper {
         stamps.filter_map(move |(_, stamp)| stamp.change_at(node))
     }
 
+    fn newest_named(&self, node: NodeId) -> Option<StoreChange> {
+        self.named(node).max_by_key(|it| it.position)
+    }
+
+    /// What the next stamp names for a replica that has not answered.
+    ///
+    /// It may be one of the majority that has what the follower saw earlier, so its change stays.
+    /// But a replica that is only slow may have been replaced unnoticed. Its old change would then
+    /// count as gone for ever, and the next replacement as a loss.
+    fn kept_change(&self, node: NodeId) -> Option<StoreChange> {
+        self.newest_named(node).filter(|named| {
+            self.router.history().has_heard_of(node, *named)
+                || self.router.nearest(&[node]).is_empty()
+        })
+    }
+
     fn is_continued(&self, node: NodeId, last: StoreChange) -> bool {
         self.named(node).all(|named| last.continues(named))
     }
@@ -183,8 +211,8 @@ impl StampKeeper {
         if !heard.iter().all(|(node, it)| self.is_continued(*node, *it)) {
             return true;
         }
-        let was_renewed_in_this_layout = scope.needed.is_some();
-        if was_renewed_in_this_layout {
+        let has_same_replicas = scope.needed.is_some();
+        if has_same_replicas {
             return false;
         }
 
@@ -194,7 +222,7 @@ impl StampKeeper {
         !named.all(|(tag, _)| is_replica(*tag)) || !self.write_sets(layout).all(is_heard)
     }
 
-    /// Asks the replicas, and sets `lost`. Returns the changes that may replace those of the stamp.
+    /// Asks the replicas, and sets `lost`. Returns the next stamp's changes of those that answer.
     async fn check(&mut self, layout: &Layout, scope: &Scope) -> Result<LastChanges, ReadError> {
         let witnesses = self.ask(layout, scope).await;
         if !self.has_quorums(layout, &witnesses) {
@@ -211,22 +239,27 @@ impl StampKeeper {
         self.lost = lost;
 
         // The follower starts over. What an absent node may have lost must not count a second time.
-        let mut heard = self.heard(scope);
         if !lost.is_empty() {
             self.stamps.clear();
-            self.since = self.router.history().mark();
-            heard.retain(|node, _| witnesses.contains_key(node));
         }
 
         // A replica that is recovering lacks what its old change stands for, so that one stays.
-        let is_complete = |node: &NodeId| {
-            let is_read = |shard: ShardIndex| layout.read_set(shard).nodes.contains(node);
-            let incomplete = |it: &Witness| self.shards.without(&it.complete);
-            let incomplete = witnesses.get(node).map(incomplete);
-            incomplete.is_some_and(|shards| !shards.indexes().any(is_read))
+        let next_change = |(node, last): (NodeId, StoreChange)| {
+            if self.is_continued(node, last) {
+                return Some((node, last));
+            }
+            let incomplete = self.shards.without(&witnesses.get(&node)?.complete);
+            let is_read = |shard| layout.read_set(shard).nodes.contains(&node);
+            match incomplete.indexes().any(is_read) {
+                true => Some((node, self.newest_named(node)?)),
+                false => Some((node, last)),
+            }
         };
-        heard.retain(|node, last| self.is_continued(*node, *last) || is_complete(node));
-        Ok(heard)
+        Ok(self
+            .heard(scope)
+            .into_iter()
+            .filter_map(next_change)
+            .collect())
     }
 
     /// Asks all replicas. It gives up on a slow one only if the others show that nothing is lost.
@@ -272,7 +305,11 @@ impl StampKeeper {
         shards.all(|shard| has_quorum(shard, layout.read_set(shard), witnesses))
     }
 
-    fn losses(&self, layout: &Layout, witnesses: &Witnesses) -> Vec<(ShardIndex, &Stamp, Verdict)> {
+    fn losses(
+        &self,
+        layout: &Layout,
+        witnesses: &Witnesses,
+    ) -> Vec<(ShardIndex, &HistoryStamp, Verdict)> {
         let mut losses = Vec::new();
         for (shards, stamp) in &self.stamps {
             for shard in shards.indexes() {
@@ -285,13 +322,17 @@ impl StampKeeper {
         losses
     }
 
-    fn next_stamp(&self, layout: &Layout, scope: &mut Scope, mut changes: LastChanges) -> Stamp {
-        // A silent replica may be one of the majority that has what the follower saw earlier.
-        for node in &scope.nodes {
-            if let Some(named) = self.named(*node).max_by_key(|it| it.position) {
-                changes.entry(*node).or_insert(named);
-            }
-        }
+    fn next_stamp(
+        &self,
+        layout: &Layout,
+        scope: &mut Scope,
+        mut changes: LastChanges,
+    ) -> HistoryStamp {
+        let silent = scope.nodes.iter().filter(|it| !changes.contains_key(it));
+        let kept: Vec<_> = silent
+            .filter_map(|node| Some((*node, self.kept_change(*node)?)))
+            .collect();
+        changes.extend(kept);
 
         let needed = match scope.needed {
             Some((nodes, needed)) if nodes == changes.len() && self.lost.is_empty() => needed,
@@ -304,7 +345,7 @@ impl StampKeeper {
         scope.needed = Some((changes.len(), needed));
 
         let tagged = |(node, change)| (NodeTag::of(node), change);
-        Stamp {
+        HistoryStamp {
             changes: changes.into_iter().map(tagged).collect(),
             needed,
             issued: self.router.shards().time().now().earliest,

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::HISTORY_ENTRIES_MAX;
 use troupe_base::lock;
-use troupe_causality::{Stamp, StoreChange, Timeline};
+use troupe_causality::{HistoryStamp, StoreChange, Timeline};
 use troupe_control::layout::ShardSet;
 use troupe_shard::Shards;
 use troupe_store::Write;
@@ -66,7 +66,7 @@ pub struct History {
     /// The newest layout version for which this process has received shards.
     received_for: AtomicU64,
     /// The newest stamp that proves a rollback, until it is handled.
-    rollback_proof: Mutex<Option<Stamp>>,
+    rollback_proof: Mutex<Option<HistoryStamp>>,
     rollback_proved: Notify,
 }
 
@@ -99,6 +99,17 @@ impl History {
         if !is_overtaken {
             *known = progress;
         }
+    }
+
+    /// Forgets what was heard of `node`, because it may have restarted.
+    pub fn link_changed(&self, node: NodeId) {
+        lock(&self.heard).remove(&node);
+    }
+
+    /// Whether `node` has shown, over its present link, that it has `change`.
+    pub fn has_heard_of(&self, node: NodeId, change: StoreChange) -> bool {
+        let heard = lock(&self.heard).get(&node).copied();
+        heard.is_some_and(|(_, progress)| progress.last.continues(change))
     }
 
     /// Lies before all that is heard from now on.
@@ -158,7 +169,7 @@ impl History {
     }
 
     /// Reports a stamp that proves a rollback.
-    pub fn report_rollback(&self, stamp: &Stamp) {
+    pub fn report_rollback(&self, stamp: &HistoryStamp) {
         let is_handled = lock(&self.adopted).knows_rollback(stamp);
         let mut proof = lock(&self.rollback_proof);
         if !is_handled && proof.as_ref().is_none_or(|it| it.issued < stamp.issued) {
@@ -168,7 +179,7 @@ impl History {
     }
 
     /// Waits for such a stamp, of other timelines than those that are handled.
-    pub async fn next_rollback(&self) -> Stamp {
+    pub async fn next_rollback(&self) -> HistoryStamp {
         loop {
             self.rollback_proved.notified().await;
             let proof = lock(&self.rollback_proof).take();
@@ -182,7 +193,7 @@ impl History {
     ///
     /// # Errors
     /// [`PersistError`].
-    pub async fn rollback_handled(&self, stamp: &Stamp) -> Result<(), PersistError> {
+    pub async fn rollback_handled(&self, stamp: &HistoryStamp) -> Result<(), PersistError> {
         self.update(|adopted| adopted.note_rollback(stamp)).await
     }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use troupe_base::ids::ShardIndex;
 use troupe_base::limits::HISTORY_ENTRIES_MAX;
-use troupe_causality::{Stamp, StoreChange, Timeline};
+use troupe_causality::{HistoryStamp, StoreChange, Timeline};
 use troupe_control::layout::ShardSet;
 
 /// "Of these shards I have what that store had, up to this change of that timeline."
@@ -46,12 +46,12 @@ impl AdoptedHistory {
     }
 
     /// Whether users were signed out for a stamp of the same timelines.
-    pub(super) fn knows_rollback(&self, stamp: &Stamp) -> bool {
+    pub(super) fn knows_rollback(&self, stamp: &HistoryStamp) -> bool {
         let mut changes = stamp.changes.iter();
         changes.all(|(_, change)| self.rolled_back.contains(&change.timeline))
     }
 
-    pub(super) fn note_rollback(&mut self, stamp: &Stamp) {
+    pub(super) fn note_rollback(&mut self, stamp: &HistoryStamp) {
         let timelines = stamp.changes.iter().map(|(_, change)| change.timeline);
         self.rolled_back.splice(..0, timelines);
         self.rolled_back.truncate(HISTORY_ENTRIES_MAX);

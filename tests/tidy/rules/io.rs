@@ -34,8 +34,8 @@ const ADDITIONS: &[(&str, &str)] = &[
         "reads the files of a snapshot",
     ),
     (
-        "actors/integrity/data_loss.rs",
-        "the file that tells a restore from a crash",
+        "actors/integrity/store_identity.rs",
+        "the file that tells a copy of the store from the original",
     ),
     (
         "actors/integrity/repair.rs",

@@ -225,6 +225,11 @@ impl<'w> Game<'w> {
         let (received, cursor) =
             self.call(async move |engine| Ok((cursor.follow(&engine, items_max).await?, cursor)))?;
 
+        // A node that learns of a rollback records that in its store.
+        if received.is_lost {
+            self.change();
+        }
+
         let device = &mut self.devices[number];
         let what = format!("device {number} with {:?}: {received:?}", device.cursor);
         self.run.note(&what);

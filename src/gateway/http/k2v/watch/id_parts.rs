@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
 use troupe_base::ids::{BucketId, PartitionHash, SortKey};
-use troupe_causality::{SeenMarker, Stamp, TokenKey};
+use troupe_causality::{HistoryStamp, SeenMarker, TokenKey};
 
 /// What parts are sealed for that belong to no single partition. It is the hash of no partition.
 pub(super) fn scope(purpose: &str, bucket: BucketId, prefix: &str) -> PartitionHash {
@@ -23,8 +23,12 @@ pub(super) fn scope(purpose: &str, bucket: BucketId, prefix: &str) -> PartitionH
 
 /// Each seal repeats the stamp's first pair, so that the seals of two stamps cannot be mixed. Its
 /// time also hides whether the stores have changed.
-pub(super) fn seal_stamp(tokens: &TokenKey, scope: PartitionHash, stamp: Option<&Stamp>) -> String {
-    let pairs = stamp.map(Stamp::to_pairs).unwrap_or_default();
+pub(super) fn seal_stamp(
+    tokens: &TokenKey,
+    scope: PartitionHash,
+    stamp: Option<&HistoryStamp>,
+) -> String {
+    let pairs = stamp.map(HistoryStamp::to_pairs).unwrap_or_default();
     let (head, nodes) = pairs.split_at(pairs.len().min(1));
     let seal = |nodes| {
         let seen = [head, nodes].concat();
@@ -39,7 +43,7 @@ pub(super) fn open_stamps(
     tokens: &TokenKey,
     scope: PartitionHash,
     part: &str,
-) -> Option<Vec<Stamp>> {
+) -> Option<Vec<HistoryStamp>> {
     let seals = part.strip_prefix('~')?.split_terminator('~');
     let mut pairs = Vec::new();
     for seal in seals.take(WATCH_LOGS_MAX.div_ceil(WATCH_LOGS_PER_SEAL)) {
@@ -49,7 +53,7 @@ pub(super) fn open_stamps(
             Some(head) => pairs.extend_from_slice(opened.strip_prefix(&[*head])?),
         }
     }
-    Some(Stamp::from_pairs(&pairs).into_iter().collect())
+    Some(HistoryStamp::from_pairs(&pairs).into_iter().collect())
 }
 
 /// In base64url without padding. No sort key is empty, so that stands for none.
@@ -66,7 +70,7 @@ pub(super) fn decode_key(text: &str) -> Option<String> {
 }
 
 #[cfg(test)]
-pub(super) fn stamp_of(nodes: u8, position: u64) -> Stamp {
+pub(super) fn stamp_of(nodes: u8, position: u64) -> HistoryStamp {
     use troupe_base::{clock::WallMs, ids::NodeId};
     use troupe_causality::{NodeTag, StoreChange, Timeline};
 
@@ -77,7 +81,7 @@ pub(super) fn stamp_of(nodes: u8, position: u64) -> Stamp {
             StoreChange { timeline, position },
         )
     };
-    Stamp {
+    HistoryStamp {
         changes: (0..nodes).map(change).collect(),
         needed: 1,
         issued: WallMs(5),

@@ -17,7 +17,7 @@ use super::stream::{Render, Rendered};
 use crate::http::k2v::service::{Admitted, Service};
 use crate::http::limits::WATCH_ID_PARTS_MAX;
 use troupe_base::ids::{BucketId, Partition, PartitionHash};
-use troupe_causality::{SeenMarker, Stamp, TokenKey};
+use troupe_causality::{HistoryStamp, SeenMarker, TokenKey};
 use troupe_polls::feed::{FeedEvent, PartitionPosition, PartitionPositions, PartitionsFeed, Stage};
 
 /// Writes and reads the ids for any list of one bucket.
@@ -36,7 +36,7 @@ impl ListEventIds {
     }
 
     /// An id that only adds a stamp to the one that it is appended to.
-    pub(crate) fn of_stamp(&self, partition: PartitionHash, stamp: Stamp) -> String {
+    pub(crate) fn of_stamp(&self, partition: PartitionHash, stamp: HistoryStamp) -> String {
         let position = PartitionPosition {
             stage: Stage::Following,
             seen: SeenMarker::default().issued_at(stamp.issued),
