@@ -48,7 +48,8 @@ pub fn used_shards() -> Vec<ShardIndex> {
     with(|it| it.used_shards.clone()).unwrap_or_else(|| ShardIndex::all().collect())
 }
 
-pub(crate) fn is_simulated() -> bool {
+/// Whether this thread runs a simulated process, which must start no other thread.
+pub fn is_simulated() -> bool {
     cfg!(debug_assertions) && SIMULATED.with_borrow(Option::is_some)
 }
 

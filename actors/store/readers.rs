@@ -24,6 +24,7 @@ use troupe_base::limits::{
     DISK_READ_TIMEOUT_S, LONG_READ_PAUSE_FACTOR, READER_IDLE_S, READER_STACK_BYTES,
     READER_THREADS_MAX, RESUMED_READS_MAX,
 };
+use troupe_base::process;
 use troupe_base::request_context::{RequestContext, current_account};
 
 thread_local! {
@@ -203,6 +204,11 @@ impl Readers {
     }
 
     fn add_thread(&self) {
+        // No seed would determine when a real thread answers.
+        if process::is_simulated() {
+            return self.0.serve(Duration::ZERO);
+        }
+
         let pool = Arc::clone(&self.0);
         let thread = thread::Builder::new()
             .name("reader".to_owned())
