@@ -29,8 +29,12 @@ use troupe_store::range::KeyRange;
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::{Snapshot, StoreError, StoreSnapshot};
 
-/// How many other nodes get a turn to record a correction, before a node proposes it itself.
-const TURNS_MAX: usize = 10;
+/// How many pauses of [`DECREE_STAGGER_MS`] a node leaves each one before it to record a correction.
+/// A decree takes three commits, which may last a second each on slow disks.
+const PAUSES_PER_TURN: usize = 3;
+
+/// After so many pauses a node proposes the correction itself.
+const PAUSES_MAX: usize = 10;
 
 /// Partitions or jobs that are read from one snapshot.
 const PAGE_ROWS: usize = 512;
@@ -56,7 +60,7 @@ impl Engine {
         // All nodes come here at once, and their ballots would preempt each other. So they take
         // turns, and most find the work done.
         let rank = self.control.snapshot().voters.range(..self.node).count();
-        for _ in 0..rank.min(TURNS_MAX) {
+        for _ in 0..PAUSES_MAX.min(rank * PAUSES_PER_TURN) {
             sleep(Duration::from_millis(DECREE_STAGGER_MS)).await;
             if is_recorded() {
                 return Ok(());

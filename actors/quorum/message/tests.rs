@@ -275,7 +275,7 @@ fn the_bytes_of_answers_never_change() {
     );
     assert_eq!(
         hex::encode(states.encode()),
-        format!("0101010200000101016b01016b{length}{bytes}")
+        format!("0101010200000101016b01016b{length}{bytes}000000")
     );
     let hashes = page(
         Some(hash),

@@ -119,6 +119,13 @@ impl Scene {
                 .for_each(|other| network.delay(node, *other, ROUND_TRIP / 2));
             let peers: Peers = network.node(node);
             let (shards, _) = start_shards(node, &peers);
+            // An engine begins a timeline, and its control plane makes the first commit.
+            let store = shards.store();
+            store
+                .timelines()
+                .begin(troupe_causality::Timeline::new(node.0[0].into()));
+            store.commit(&mut std::iter::empty()).unwrap();
+
             let merges = MergeServer::new(shards.clone(), Arc::new(|_| true));
             let layout = layout.clone();
             let (replicas, reads) =
