@@ -95,7 +95,9 @@ impl PeerService for ReplicaService {
     }
 
     fn link(&self, peer: NodeId, is_up: bool) {
-        self.inner.router.history().link_changed(peer);
+        if is_up {
+            self.inner.router.history().link_changed(peer);
+        }
         self.inner.transactions.batch_gate.link(peer, is_up);
         let finder = self.inner.transactions.leaders.finder();
         finder.link_changed(&self.inner.router, peer, is_up);

@@ -65,6 +65,9 @@ pub(super) fn judge(
     let changes = stamp.changes.iter();
     let vouched = changes.filter(|(_, change)| is_vouched(*change)).count();
     let missing = usize::from(stamp.needed).saturating_sub(vouched);
+    if missing == 0 {
+        return Verdict::Contained;
+    }
 
     // Each replica whose change nobody vouches for has either not answered, or lacks it.
     let mut silent = 0;
@@ -79,17 +82,14 @@ pub(super) fn judge(
         }
     }
 
-    // This comes first, because a stamp of many shards needs only as many changes as the one with the
-    // fewest replicas heard.
-    let is_unknown = |change: &&StoreChange| !witnesses.values().any(|it| it.knows(**change));
-    if lacking.iter().filter(is_unknown).count() >= set.majority() {
-        return Verdict::RolledBack;
+    // Where a read needs no majority, silence alone can leave too few. That is no evidence.
+    if lacking.is_empty() && silent >= missing {
+        return Verdict::Contained;
     }
 
-    // Where a read needs no majority, silence alone can leave too few. That is no evidence.
-    let is_only_silence = lacking.is_empty() && silent >= missing;
-    if missing == 0 || is_only_silence {
-        Verdict::Contained
+    lacking.retain(|change| !witnesses.values().any(|it| it.knows(*change)));
+    if lacking.len() >= set.majority() {
+        Verdict::RolledBack
     } else {
         Verdict::Lost
     }

@@ -106,7 +106,7 @@ impl StampKeeper {
         let is_dropped = |node: &NodeId| {
             !heard.contains_key(node)
                 && self.named(*node).next().is_some()
-                && self.kept_change(*node).is_none()
+                && self.kept_change(&layout, *node).is_none()
         };
         if scope.nodes.iter().any(is_dropped) {
             scope.needed = None;
@@ -189,14 +189,15 @@ impl StampKeeper {
 
     /// What the next stamp names for a replica that has not answered.
     ///
-    /// It may be one of the majority that has what the follower saw earlier, so its change stays.
-    /// But a replica that is only slow may have been replaced unnoticed. Its old change would then
-    /// count as gone for ever, and the next replacement as a loss.
-    fn kept_change(&self, node: NodeId) -> Option<StoreChange> {
-        self.newest_named(node).filter(|named| {
-            self.router.history().has_heard_of(node, *named)
-                || self.router.nearest(&[node]).is_empty()
-        })
+    /// It may be one of the majority that has what the follower saw earlier, so its change should
+    /// stay. But it may also have been replaced since. Its old change would then count as gone for
+    /// ever, and the next replacement as a loss. So the change stays only if the replica had it when
+    /// it last answered this node, or if the replicas that were read may be no majority.
+    fn kept_change(&self, layout: &Layout, node: NodeId) -> Option<StoreChange> {
+        let set = layout.read_set(ShardIndex::FIRST);
+        let is_needed = set.read_quorum < set.majority() && self.router.nearest(&[node]).is_empty();
+        self.newest_named(node)
+            .filter(|named| is_needed || self.router.history().has_heard_of(node, *named))
     }
 
     fn is_continued(&self, node: NodeId, last: StoreChange) -> bool {
@@ -330,7 +331,7 @@ impl StampKeeper {
     ) -> HistoryStamp {
         let silent = scope.nodes.iter().filter(|it| !changes.contains_key(it));
         let kept: Vec<_> = silent
-            .filter_map(|node| Some((*node, self.kept_change(*node)?)))
+            .filter_map(|node| Some((*node, self.kept_change(layout, *node)?)))
             .collect();
         changes.extend(kept);
 

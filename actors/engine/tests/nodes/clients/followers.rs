@@ -86,7 +86,8 @@ impl<P: Clone + Send> Device<P> {
 
         let feed = open(self.position.clone());
         let stay = async {
-            sleep(LAG_MAX).await;
+            // Starting over takes about ten round trips, and the nodes may be distant.
+            sleep(2 * LAG_MAX).await;
             run.pause(3000).await;
             let due = run.oracles.items.borrow().now(run);
             sleep(LAG_MAX).await;

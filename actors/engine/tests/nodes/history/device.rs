@@ -78,8 +78,10 @@ async fn watch<F: Feed>(
         let mut apply = |event: FeedEvent<'_, F::Position>| match event {
             _ if received.notes.len() >= items_max => {}
             FeedEvent::Reset(_, reason, position) => {
-                assert!(received.notes.is_empty(), "a reset precedes all items");
-                received.is_lost |= reason == ResetReason::Lost;
+                if reason == ResetReason::Lost {
+                    assert!(received.notes.is_empty(), "`lost` precedes all items");
+                    received.is_lost = true;
+                }
                 save(position);
             }
             FeedEvent::Position(position) => save(position),

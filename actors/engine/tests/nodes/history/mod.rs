@@ -204,7 +204,10 @@ impl<'w> Game<'w> {
     fn write(&mut self, device: usize) -> Option<()> {
         let note = self.change();
         let stamp = self.call(async move |engine| {
-            device::write(&engine, note).await?;
+            // A replica refuses writes as soon as it knows that its layout version has retired.
+            if device::write(&engine, note).await.is_err() {
+                device::write(&engine, note).await?;
+            }
             Ok(engine.replicas.stamp(&partition(NOTES)).await?)
         })?;
 
