@@ -60,8 +60,9 @@ pub(super) fn judge(
     set: &ReplicaSet,
     witnesses: &Witnesses,
 ) -> Verdict {
-    let complete = || witnesses.values().filter(|it| it.complete.contains(shard));
-    let is_vouched = |change: StoreChange| complete().any(|it| it.vouches(change, shard));
+    // A future replica has its rows a moment before it has the history that goes with them.
+    let readers = || set.nodes.iter().filter_map(|node| witnesses.get(node));
+    let is_vouched = |change: StoreChange| readers().any(|it| it.vouches(change, shard));
     let changes = stamp.changes.iter();
     let vouched = changes.filter(|(_, change)| is_vouched(*change)).count();
     let missing = usize::from(stamp.needed).saturating_sub(vouched);
@@ -166,5 +167,6 @@ mod tests {
     fn new_replicas_vouch_for_the_old_ones_only_if_they_have_received_the_shard() {
         assert_eq!(verdict("def", "abc", "d:abc e:abc"), Contained);
         assert_eq!(verdict("def", "abc", "d: e: f:"), Lost);
+        assert_eq!(verdict("a", "a", "a: d:a"), Lost, "`d` is not read yet");
     }
 }

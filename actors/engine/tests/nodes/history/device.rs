@@ -4,6 +4,8 @@ use crate::clients::items::NOTES;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
 use troupe_base::ids::SortKey;
 use troupe_causality::{Context, SeenMarker, Value};
 use troupe_engine::Engine;
@@ -74,6 +76,7 @@ async fn watch<F: Feed>(
     mut save: impl FnMut(&F::Position) + Send,
 ) -> Result<Received, ReadError> {
     let mut received = Received::default();
+    let mut retries = 0..2;
     while received.notes.len() < items_max {
         let mut apply = |event: FeedEvent<'_, F::Position>| match event {
             _ if received.notes.len() >= items_max => {}
@@ -88,8 +91,14 @@ async fn watch<F: Feed>(
             FeedEvent::Item(_, key, _) => received.notes.extend(key.parse::<u64>()),
             FeedEvent::Prune { .. } | FeedEvent::Ready => {}
         };
-        if feed.next_page(usize::MAX, &mut apply).await? {
-            break;
+        match feed.next_page(usize::MAX, &mut apply).await {
+            Ok(true) => break,
+            Ok(false) => {}
+            // As the gateway does. The replicas may have changed in the middle of a page.
+            Err(ReadError::Unavailable) if retries.next().is_some() => {
+                sleep(Duration::from_millis(500)).await
+            }
+            Err(error) => return Err(error),
         }
     }
     Ok(received)
