@@ -54,7 +54,7 @@ pub(super) fn any_key(run: &Run, name: &'static str) -> Key {
 pub(super) async fn read(client: &Client, key: Key) -> Served<(Item<'static>, Vec<NodeId>)> {
     let Client { run, engine, .. } = client;
     let began = run.oracles.items.borrow().now(run);
-    let time = hiding_time(client);
+    let time = HidingTime::now(client);
     let own = |item: &Item<'_>| item.clone().into_owned();
     let (item, readers) = engine
         .replicas
@@ -204,13 +204,32 @@ fn acknowledge(client: &Client, layout: &Layout, key: Key, number: usize) {
     }
 }
 
-fn hiding_time(client: &Client) -> WallMs {
-    client.engine.replicas.time().now().earliest
+/// The time by which the node hid values when a call began.
+#[derive(Clone, Copy)]
+struct HidingTime {
+    time: WallMs,
+    at: tokio::time::Instant,
+}
+
+impl HidingTime {
+    fn now(client: &Client) -> HidingTime {
+        HidingTime {
+            time: client.engine.replicas.time().now().earliest,
+            at: tokio::time::Instant::now(),
+        }
+    }
+
+    /// The lowest that it has been since. Gossip may have set it back right after the call began.
+    fn lowest(self, client: &Client) -> WallMs {
+        let passed_ms = self.at.elapsed().as_millis() as u64;
+        let now = HidingTime::now(client).time;
+        self.time.min(WallMs(now.0.saturating_sub(passed_ms)))
+    }
 }
 
 /// The oracle has to allow for the clocks' errors. By the node's own time, the check is exact.
-fn check_hidden(client: &Client, began: WallMs, key: Key, item: &Item<'_>) {
-    let due = began.min(hiding_time(client));
+fn check_hidden(client: &Client, began: HidingTime, key: Key, item: &Item<'_>) {
+    let due = began.lowest(client);
     if item.next_expiry().is_some_and(|it| it.is_due(due)) {
         client.run.fail(
             Promise::DeadValuesStayDead,
@@ -223,7 +242,7 @@ fn check_hidden(client: &Client, began: WallMs, key: Key, item: &Item<'_>) {
 pub(super) async fn count(client: &Client) -> Served {
     let Client { run, engine, .. } = client;
     let began = run.oracles.items.borrow().now(run);
-    let time = hiding_time(client);
+    let time = HidingTime::now(client);
     let mut pages = engine
         .replicas
         .index(BUCKET, KeyRange::prefix("app/"), None);
@@ -235,7 +254,7 @@ pub(super) async fn count(client: &Client) -> Served {
 
     // Other replicas count by their own time.
     let due = if run.plan.nodes == 1 {
-        time.min(hiding_time(client))
+        time.lowest(client)
     } else {
         WallMs(0)
     };
@@ -257,7 +276,7 @@ pub(super) async fn count(client: &Client) -> Served {
 
 pub(super) async fn list(client: &Client, name: &'static str) -> Served {
     let run = &client.run;
-    let time = hiding_time(client);
+    let time = HidingTime::now(client);
     let began = run.oracles.items.borrow().now(run);
     let mut items = read_partition(client, name, 2).await?;
 

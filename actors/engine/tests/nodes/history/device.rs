@@ -106,10 +106,13 @@ async fn watch<F: Feed>(
 
 async fn poll(engine: &Engine, marker: &mut SeenMarker) -> Result<Received, ReadError> {
     let mut received = Received::default();
+    let mut retries = 0..1;
     loop {
         match poll_once(engine, marker, &mut received).await {
             Err(ReadError::Poll(PollError::MarkerLost)) => received.is_lost = true,
             Err(ReadError::Poll(PollError::MarkerExpired)) => {}
+            // As a client does. The only replica may have changed in the middle of the read.
+            Err(ReadError::Unavailable) if retries.next().is_some() => continue,
             outcome => return outcome.map(|()| received),
         }
         *marker = SeenMarker::default();
