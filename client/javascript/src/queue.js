@@ -127,7 +127,8 @@ export class Queue {
   }
 }
 
-const JOB_KEY = /^~job\/([+\d]\d{12})\/\+?0*[\da-fA-F]{1,16}(?:-\+?0*[\da-fA-F]{1,16})?\/\+?(\d+)(L?)\/(.+)/s
+const JOB_KEY =
+  /^~job\/([+\d]\d{12})\/\+?0*[\da-fA-F]{1,16}(?:-\+?0*[\da-fA-F]{1,16})?\/\+?(\d+)(L?)\/(.+)/s
 const JOB_NAME_BYTES_MAX = 960
 
 /** Empty for a key that a node does not take for a job. */

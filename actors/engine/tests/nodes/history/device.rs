@@ -96,7 +96,7 @@ async fn watch<F: Feed>(
             Ok(false) => {}
             // As the gateway does. The replicas may have changed in the middle of a page.
             Err(ReadError::Unavailable) if retries.next().is_some() => {
-                sleep(Duration::from_millis(500)).await
+                sleep(Duration::from_millis(500)).await;
             }
             Err(error) => return Err(error),
         }
