@@ -314,9 +314,10 @@ impl ControlCore {
         };
         self.effects.push(Effect::Send { to, envelope });
     }
+}
 
-    // ---- The disk ----
-
+/// The disk.
+impl ControlCore {
     fn queue_own(&mut self, update: OwnUpdate) {
         self.queue.push(Job::OwnUpdate(update));
     }
@@ -509,9 +510,10 @@ impl ControlCore {
             | AfterPersist::Reply { .. } => {}
         }
     }
+}
 
-    // ---- Decrees ----
-
+/// Decrees.
+impl ControlCore {
     /// Passes a request to the local acceptor, whose new state is persisted before it replies.
     fn ask_acceptor(&mut self, from: NodeId, request: DecreeMessage) {
         let Some(number) = request.requested_number() else {
@@ -615,9 +617,10 @@ impl ControlCore {
             self.carry_out(actions);
         }
     }
+}
 
-    // ---- Messages ----
-
+/// Messages.
+impl ControlCore {
     fn receive(&mut self, from: NodeId, mut envelope: Envelope) {
         if !self.check_cluster(from, &envelope) {
             return;
@@ -760,9 +763,10 @@ impl ControlCore {
             self.send(to, message);
         }
     }
+}
 
-    // ---- Exchanging rows, as drawn in `exchange.rs` ----
-
+/// Exchanging rows, as drawn in `exchange.rs`.
+impl ControlCore {
     /// Begins an exchange with each of these peers.
     fn summarise(&mut self, peers: impl IntoIterator<Item = NodeId>) {
         let message = match self.peers.trusted().contains(self.durable.node()) {
@@ -896,9 +900,10 @@ impl ControlCore {
             false => self.summarise_paced(from),
         }
     }
+}
 
-    // ---- Joining a cluster ----
-
+/// Joining a cluster.
+impl ControlCore {
     /// Checks the sender's cluster before a message is handled. Returns `false` if the message must
     /// be ignored.
     ///

@@ -1,0 +1,121 @@
+//! The limits of the store's maintenance, and of quotas.
+
+use super::CUT_OFF_AFTER_MS;
+
+/// What a copy of a store leaves free on the disk, in bytes: the store itself may need it.
+pub const COPY_FREE_BYTES_MIN: u64 = 64 << 20;
+
+/// Initial map size of a copy, and the least that a full map grows by, in bytes: about two
+/// transactions.
+pub const COPY_MAP_STEP_BYTES: usize = 16 << 20;
+
+/// A large copy's map grows by this fraction (1/n). Each growth repeats one transaction.
+pub const COPY_MAP_GROWTH_PARTS: usize = 8;
+
+/// A store whose configured map exceeds the address space takes this fraction (1/n) of it. The rest
+/// is for a snapshot, a compaction and the process itself. Beyond the map: 507.
+pub const ADDRESS_SPACE_PARTS: u64 = 4;
+
+/// Damaged items that the store tracks until their rows are replaced. Further ones are found again
+/// by their next reader.
+pub const DAMAGED_ITEMS_MAX: usize = 1000;
+
+/// Bytes that a scrub or a recount reads from one snapshot. Pages freed while a snapshot is open
+/// cannot be reused.
+pub const AUDIT_STEP_BYTES: usize = 4 << 20;
+
+/// Default for the bytes of items that a scrub or a recount reads per second: a tenth of what an
+/// ordinary disk reads.
+pub const REPAIR_BYTES_PER_S: u64 = 32 << 20;
+
+/// Rows that the row check reads from one snapshot: about 10 ms. A larger segment is still read
+/// from a single snapshot.
+pub const ROW_CHECK_ROWS_MAX: usize = 10_000;
+
+/// Row checks that run at once, so that they leave readers for other requests. Other shards wait,
+/// and so do their requests.
+pub const ROW_CHECKS_MAX: usize = 16;
+
+/// How long a read, or a write that this node coordinates, waits for the row check of its segments,
+/// in milliseconds. Then another replica is asked. If no replica is ready, the client gets a 503.
+/// The check only reads the local disk, and goes on meanwhile, so a later request finds it done.
+pub const ROW_CHECK_WAIT_MS: u64 = 500;
+
+/// Bytes of items that the row check reads each second in the background: 100 GB in seven hours.
+/// Requests do not wait for it, so it can leave the disk and the page cache to them.
+pub const ROW_CHECK_BYTES_PER_S: u64 = 4 << 20;
+
+/// The row check in the background rests at least this many times as long as it has worked, which
+/// matters on a slow disk.
+pub const ROW_CHECK_PAUSE_FACTOR: u32 = 4;
+
+/// Rows of the summary that a checkpoint's transaction may write for each ordinary row that it may
+/// write. A checkpoint of few partitions then needs no further transaction, and a full tree still
+/// gets small ones.
+pub const SUMMARY_STEP_ROWS: usize = 8;
+
+/// What a quota charges for each item besides its keys and siblings, in bytes: about the hash, head
+/// and context of its row.
+pub const QUOTA_ITEM_BYTES: i64 = 48;
+
+/// A repeated deletion removes nothing and adds a tombstone. It needs no quota while its item has
+/// at most this many siblings.
+pub const QUOTA_FREE_SIBLINGS_MAX: usize = 4;
+
+/// The keys and users whose usage a node remembers, at about 300 bytes and a prefix each. Beyond
+/// it, the node forgets those without a write in flight, and counts them again at their next write.
+pub const QUOTA_SCOPES_MAX: usize = 1 << 15;
+
+/// Between their counts of a key's or a user's usage, all nodes together admit the room that was
+/// left, divided by this.
+pub const QUOTA_CREDIT_DIVISOR: u64 = 8;
+
+/// A write has an older count of its key's or user's usage renewed in the background. Milliseconds.
+pub const QUOTA_COUNT_AGE_MS_MAX: u64 = 10_000;
+
+/// Partitions that a node counts in one step. No write waits for the renewal of a longer count.
+pub const QUOTA_PAGE_ROWS: usize = 1024;
+
+/// The pause after a longer count, in milliseconds for each of its steps: many times as long as the
+/// step takes.
+pub const QUOTA_PAGE_PAUSE_MS: u64 = 50;
+
+/// What a new job reserves for the parts of its key that the leader adds. Bytes.
+pub const QUOTA_JOB_KEY_BYTES: usize = 64;
+
+/// Tombstones and each kind of outcomes have an *allowance* beside a quota: as many bytes, and at
+/// least this many. That is a day of 20 jobs a second. Beyond it: `QuotaExceeded` for new items, or
+/// 429 for new requests with an id.
+pub const QUOTA_ALLOWANCE_BYTES_MIN: u64 = 1 << 30;
+
+/// The same for a user: a day of two jobs a second, and the outcomes of a steady 20 requests a
+/// second, each with 100 operations or 6 kB of returned values.
+pub const QUOTA_USER_ALLOWANCE_BYTES_MIN: u64 = 128 << 20;
+
+/// Tombstones beyond a quota, and each kind of outcomes, may take a node's free space divided by
+/// this.
+pub const FREE_SPACE_DIVISOR: u64 = 8;
+
+/// The bytes of tombstones that a quota of items alone allows for each item.
+pub const QUOTA_TOMBSTONE_BYTES: u64 = 256;
+
+/// The bytes that the revocations of an access key may take, or its own limit of stored bytes if it
+/// has one. That is about four million prefixes. Beyond it: 403, except for an operator.
+pub const REVOCATION_BYTES_DEFAULT: u64 = 1 << 30;
+
+/// The least that they may take, however small that limit is.
+pub const REVOCATION_BYTES_MIN: u64 = 1 << 20;
+
+/// How often a node reads the revocations of the users whose requests are under way. Two reads may
+/// fail within [`CUT_OFF_AFTER_MS`].
+pub const REVOCATION_REFRESH_MS: u64 = CUT_OFF_AFTER_MS / 4;
+
+/// How many of these reads run at once.
+pub const REVOCATION_READS_MAX: usize = 1024;
+
+/// After so many new users, a node forgets the revocations of those without a request, and reads
+/// them again when needed.
+pub const REVOCATION_USERS_MAX: usize = 1 << 15;
+
+/// The largest partitions that a count names.
+pub const LARGEST_PARTITIONS_MAX: usize = 20;

@@ -1,0 +1,31 @@
+//! Most limits of the engine, each with its reason and with what a caller sees at the limit.
+//!
+//! A time that waits for a peer or a disk follows a measurement, or says why it is a constant. A
+//! constant must hold on a *slow cluster*: round trips of 110 ms, uplinks of 2 Mbit/s, and flushes
+//! of 250 ms. A commit takes up to 0.5 s there, because it waits for the one before it.
+
+mod anti_entropy;
+mod control;
+mod items;
+mod lane;
+mod maintenance;
+mod membership;
+mod quorum;
+mod shards;
+mod store;
+mod time;
+mod transport;
+mod turns;
+
+pub use anti_entropy::*;
+pub use control::*;
+pub use items::*;
+pub use lane::*;
+pub use maintenance::*;
+pub use membership::*;
+pub use quorum::*;
+pub use shards::*;
+pub use store::*;
+pub use time::*;
+pub use transport::*;
+pub use turns::*;
