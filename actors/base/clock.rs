@@ -47,8 +47,8 @@ pub fn monotonic_now() -> Instant {
 /// The monotone clock plus all that the process's [`LeaseClock`] takes for suspensions. Compare it
 /// only with itself.
 pub fn lease_now() -> Instant {
-    let (_, sleeps) = process::with(|it| it.lease_clock.get_or_init(LeaseClock::start).read());
-    monotonic_now() + Duration::from_millis(sleeps.slept_ms)
+    let slept_ms = process::with(|it| it.lease_clock.get_or_init(LeaseClock::start).slept_ms());
+    monotonic_now() + Duration::from_millis(slept_ms)
 }
 
 /// Ages a permission that must end in time. It takes each leap ahead of the wall clock for a
@@ -85,6 +85,11 @@ impl LeaseClock {
     /// The monotone time since the start.
     pub fn uptime_ms(&self) -> u64 {
         self.read().0
+    }
+
+    /// The sum of all suspensions since the start.
+    pub fn slept_ms(&self) -> u64 {
+        self.read().1.slept_ms
     }
 
     /// The uptime that a permission which was given at the uptime `since_ms` must assume.

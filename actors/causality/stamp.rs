@@ -17,7 +17,7 @@ pub(crate) const STAMPED: WriterId = WriterId(u64::from_be_bytes(*b"stamped!"));
 
 const LOW_48_BITS: u64 = (1 << 48) - 1;
 
-/// The random name of one run of one store. It is never used again, not even after a clean stop.
+/// The random name of one run of one store, up to a stop or a sleep. It is never used again.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Timeline(u64);
 

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Mutex;
+use troupe_base::clock::LeaseClock;
 use troupe_base::lock;
 use troupe_causality::{StoreChange, Timeline};
 
@@ -37,7 +38,8 @@ pub struct Timelines(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    running: Option<Timeline>,
+    /// With a clock that was started together with it.
+    running: Option<(Timeline, LeaseClock)>,
     ends: BTreeMap<Timeline, u64>,
     last: StoreChange,
     adopted_at_opening: Vec<u8>,
@@ -47,7 +49,7 @@ impl Timelines {
     /// Records the changes from now on in a new timeline. It gets a row with its first change, so
     /// the loss of a run in which nothing changed is no loss.
     pub fn begin(&self, timeline: Timeline) {
-        lock(&self.0).running = Some(timeline);
+        lock(&self.0).running = Some((timeline, LeaseClock::start()));
     }
 
     /// Covers every snapshot that was taken before this call. Its position is 0 if there is none.
@@ -58,8 +60,9 @@ impl Timelines {
     /// Covers all that was read or committed before this call.
     pub fn progress(&self) -> StoreProgress {
         let state = lock(&self.0);
+        let running = state.running.as_ref().map(|(timeline, _)| *timeline);
         StoreProgress {
-            running: state.running.unwrap_or_default(),
+            running: running.unwrap_or_default(),
             last: state.last,
         }
     }
@@ -111,9 +114,18 @@ impl Timelines {
     /// The change that committing `group` would be. A store's first commit always is one, so that
     /// a stamp can name a store without items too.
     pub(crate) fn next_change(&self, group: &Group<'_>) -> Option<StoreChange> {
-        let state = lock(&self.0);
+        let mut state = lock(&self.0);
+        let (timeline, clock) = state.running.as_mut()?;
+
+        // A machine that continues from a snapshot of its memory does not start again: it only
+        // seems to have slept. Its random numbers may repeat, but not the length of that sleep.
+        if let slept_ms @ 1.. = clock.slept_ms() {
+            *timeline = Timeline::new(timeline.number().wrapping_add(slept_ms));
+            *clock = LeaseClock::start();
+        }
+
         let next = StoreChange {
-            timeline: state.running?,
+            timeline: *timeline,
             position: state.last.position + 1,
         };
         let is_change = group.puts_items || group.adopted_history.is_some();
@@ -139,4 +151,48 @@ pub(crate) fn change_row(change: StoreChange) -> ([u8; 8], Vec<u8>) {
 pub(crate) fn adopted_row(content: &[u8]) -> (&'static [u8], Vec<u8>) {
     let sum = crc32c::crc32c(content).to_be_bytes();
     (ADOPTED_KEY, [content, &sum].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Write;
+    use troupe_base::clock::{WallMs, simulate_clocks};
+
+    fn commit(timelines: &Timelines) -> StoreChange {
+        let writes = [Write::PutAdoptedHistory(Vec::new())];
+        let group = Group::of(&mut writes.iter()).unwrap();
+        let change = timelines.next_change(&group).unwrap();
+        timelines.committed(change);
+        change
+    }
+
+    /// Every call resumes the same memory, so many hours after its snapshot, and makes a change.
+    fn resume_after(hours: u64) -> Timelines {
+        simulate_clocks(WallMs(0));
+        let timelines = Timelines::default();
+        timelines.begin(Timeline::new(7));
+        let before = commit(&timelines);
+
+        simulate_clocks(WallMs(hours * 3_600_000));
+        commit(&timelines);
+        assert!(timelines.contains(before), "a sleep loses nothing");
+        timelines
+    }
+
+    #[test]
+    fn writes_after_a_return_to_a_memory_snapshot_do_not_hide_the_loss() {
+        let original = resume_after(0);
+        let reverted = resume_after(1);
+        let reverted_again = resume_after(2);
+        assert!(!reverted.contains(original.last_change()));
+        assert!(!reverted_again.contains(reverted.last_change()));
+
+        commit(&reverted_again);
+        assert_eq!(
+            reverted_again.ends().len(),
+            2,
+            "one sleep adds one timeline"
+        );
+    }
 }

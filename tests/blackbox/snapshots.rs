@@ -150,6 +150,36 @@ fn followers_start_over_after_a_restore_and_carry_on_after_a_crash() {
 }
 
 #[test]
+fn a_restore_that_undoes_only_a_followers_own_write_is_reported_by_that_writes_stamp() {
+    let list = ("partitions", r#"["pk"]"#);
+    let node = Node::dev();
+    let client = node.client();
+    client.write("pk", "old", None, "old");
+    let mut follower = client.watch(&[list]);
+    follower.until("ready");
+    let id = follower.last_id.unwrap();
+    let snapshot = take(&node);
+
+    let batch = json!([{ "pk": "pk", "sk": "own", "v": "" }]);
+    let insert = client.request("POST", None, &[("stamp", "pk")]);
+    let answer = client.call(insert.with_body(batch.to_string())).expect(204);
+    let stamped = format!("{id}.{}", answer.header("x-troupe-stamp").unwrap());
+
+    let is_lost = |node: &Node, id: &str| {
+        let mut follower = node.client().watch(&[list, ("last_event_id", id)]);
+        follower.until("ready");
+        follower.reasons == ["lost"]
+    };
+    assert!(!is_lost(&node, &stamped));
+
+    let home = node.kill();
+    restore(&home, &snapshot);
+    let node = Node::dev_in(home, &[]);
+    assert!(!is_lost(&node, &id));
+    assert!(is_lost(&node, &stamped));
+}
+
+#[test]
 fn automatic_snapshots_come_by_themselves_and_the_latest_two_are_kept() {
     let home = Home::new();
     let folder = home.path().join("copies");

@@ -236,7 +236,7 @@ impl BucketFeed {
         Ok(false)
     }
 
-    /// A loss leaves no entry in a log, so the stamp is checked at each step, with or without items.
+    /// A loss leaves no entry in a log, so the stamp is checked at each step, even without items.
     async fn check_stamp(&mut self, step: &WatchStep) -> Result<(), ReadError> {
         if self.stamp.is_none() {
             return Ok(());
@@ -396,8 +396,11 @@ impl BucketFeed {
             .next_page(&mut self.stamps, item_bytes_max, &mut on_part)
             .await;
 
-        if matches!(is_last, Ok(false) | Err(ReadError::TooLarge(_))) {
-            listing.reading = Some(changes);
+        match is_last {
+            Ok(true) => {}
+            Ok(false) | Err(ReadError::TooLarge(_)) => listing.reading = Some(changes),
+            // The pages that were read beside this one would fail in turn.
+            Err(_) => listing.ahead.clear(),
         }
         if is_last? {
             listing.upto = (partition.key.as_str().to_owned(), None);

@@ -309,6 +309,8 @@ impl PartitionsFeed {
                 }
             }
             Ok(false) | Err(ReadError::TooLarge(_)) => watched.reading = Some(reading),
+            // The pages that were read beside this one would fail in turn.
+            Err(ReadError::Unavailable) => self.drop_reads(),
             Err(_) => {}
         }
         is_last.map(drop)
@@ -386,14 +388,22 @@ impl PartitionsFeed {
 
     /// Resets the partitions that the last check of the stamps has found lost.
     fn reset_lost(&mut self, emit: EmitEvent<'_, PartitionPositions>) {
+        // A page that was read ahead may be from before the loss.
+        self.drop_reads();
+
         let lost = self.stamps.lost();
         for at in 0..self.partitions.len() {
-            let watched = &mut self.partitions[at];
-            // A page that was read ahead may be from before the loss.
-            watched.reading = None;
+            let watched = &self.partitions[at];
             if lost.contains(watched.partition.shard()) && !watched.position.stamps.is_empty() {
                 self.reset(Some(at), ResetReason::Lost, emit);
             }
+        }
+    }
+
+    /// The partitions stay due, and are read again from their positions.
+    fn drop_reads(&mut self) {
+        for watched in &mut self.partitions {
+            watched.reading = None;
         }
     }
 
@@ -492,9 +502,7 @@ impl Feed for PartitionsFeed {
     async fn changed(&mut self) {
         // After an error, a page that was read ahead may be older than a signal that is taken
         // below.
-        self.partitions
-            .iter_mut()
-            .for_each(|watched| watched.reading = None);
+        self.drop_reads();
         mutation!(QuietMarkerNotRenewed => return self.signalled().await);
         tokio::select! {
             biased;

@@ -25,6 +25,7 @@ use troupe_base::mutation;
 use troupe_causality::{Expiry, HistoryStamp, Item, SeenMarker};
 use troupe_control::layout::Layout;
 use troupe_quorum::ReadError;
+use troupe_quorum::history::HeardMark;
 use troupe_quorum::local_replica::{self, PageRequest};
 use troupe_quorum::message::{
     AwaitedState, ChangedKeysAnswer, ChangesAnswer, Message, WireHash, WireRange, WireSelection,
@@ -89,6 +90,8 @@ pub(crate) struct ChangePages {
     partition: Partition,
     state: State,
     has_emitted_marker: bool,
+    /// Lies before all answers from which the next page is made.
+    page_began: HeardMark,
     /// The next page, if it was read ahead.
     ahead: Option<Box<Result<ChangedPage, ReadError>>>,
 }
@@ -123,6 +126,7 @@ impl ChangePages {
         rest: KeyRange,
         seen: SeenMarker,
     ) -> Result<ChangePages, ReadError> {
+        let began = router.history().mark();
         let layout = router.layout();
         let state = if router.is_sole(&layout, partition.shard()) {
             let changes = router
@@ -138,7 +142,7 @@ impl ChangePages {
             // Boxed, so that a waiting poll does not carry the memory for it.
             State::Quorum(Box::pin(start(router, &layout, partition, rest, seen)).await?)
         };
-        Ok(ChangePages::of(router, partition, state))
+        Ok(ChangePages::of(router, partition, state, began))
     }
 
     /// A read as if every replica had reported `keys` as its changes. They are read at every
@@ -184,16 +188,23 @@ impl ChangePages {
                 quorums,
             )))
         };
-        Ok(ChangePages::of(router, partition, state))
+        let began = router.history().mark();
+        Ok(ChangePages::of(router, partition, state, began))
     }
 
-    fn of(router: &Arc<Router>, partition: &Partition, state: State) -> ChangePages {
+    fn of(
+        router: &Arc<Router>,
+        partition: &Partition,
+        state: State,
+        began: HeardMark,
+    ) -> ChangePages {
         let router = Arc::clone(router);
         ChangePages {
             router,
             partition: partition.clone(),
             state,
             has_emitted_marker: false,
+            page_began: began,
             ahead: None,
         }
     }
@@ -238,7 +249,8 @@ impl ChangePages {
     ///
     /// # Errors
     /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`. [`ReadError::Time`] if it
-    /// may have expired. Those of [`StampKeeper::renew`].
+    /// may have expired. [`ReadError::Unavailable`] if a replica has reconnected since it was read.
+    /// Those of [`StampKeeper::renew`].
     pub(crate) async fn next_page(
         &mut self,
         stamps: &mut StampKeeper,
@@ -271,8 +283,12 @@ impl ChangePages {
             partition,
             state,
             has_emitted_marker,
+            page_began,
             ahead,
         } = self;
+        if *has_emitted_marker && ahead.is_none() {
+            *page_began = router.history().mark();
+        }
 
         // Held until the page is read.
         let layout = router.layout();
@@ -343,6 +359,13 @@ impl ChangePages {
                         None => Box::pin(quorum_page(router, partition, read, limits)).await?,
                     };
                     let stamp = stamps.renew().await?;
+
+                    // A replica that has reconnected since its answer may have gone back. The
+                    // stamp would then not cover the page, and its loss would never be reported.
+                    let has_reconnected = |node| router.history().has_forgotten(node, *page_began);
+                    if read.readers().into_iter().any(has_reconnected) {
+                        return Err(ReadError::Unavailable);
+                    }
                     emit(PagePart::Stamp(&stamp));
 
                     let now = router.shards().time().now();

@@ -191,8 +191,8 @@ impl StampKeeper {
     ///
     /// It may be one of the majority that has what the follower saw earlier, so its change should
     /// stay. But it may also have been replaced since. Its old change would then count as gone for
-    /// ever, and the next replacement as a loss. So the change stays only if the replica had it when
-    /// it last answered this node, or if the replicas that were read may be no majority.
+    /// ever, and the next replacement as a loss. So the change stays only if the replica had it
+    /// when it last answered this node, or if the replicas that were read may be no majority.
     fn kept_change(&self, layout: &Layout, node: NodeId) -> Option<StoreChange> {
         let set = layout.read_set(ShardIndex::FIRST);
         let is_needed = set.read_quorum < set.majority() && self.router.nearest(&[node]).is_empty();

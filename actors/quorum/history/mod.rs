@@ -61,6 +61,8 @@ pub struct History {
     /// Held while a change of `adopted` is on its way to the disk.
     storing: tokio::sync::Mutex<()>,
     heard: Mutex<BTreeMap<NodeId, (HeardMark, StoreProgress)>>,
+    /// When each peer last answered over a link that has been replaced since.
+    forgotten: Mutex<BTreeMap<NodeId, HeardMark>>,
     next_mark: AtomicU64,
     is_unconfirmed_copy: AtomicBool,
     /// The newest layout version for which this process has received shards.
@@ -79,6 +81,7 @@ impl History {
             adopted: Mutex::new(decode(&stored).unwrap_or_default()),
             storing: tokio::sync::Mutex::default(),
             heard: Mutex::default(),
+            forgotten: Mutex::default(),
             next_mark: AtomicU64::default(),
             is_unconfirmed_copy: AtomicBool::default(),
             received_for: AtomicU64::default(),
@@ -103,7 +106,17 @@ impl History {
 
     /// Forgets what was heard of `node`, because it may have restarted.
     pub fn link_changed(&self, node: NodeId) {
-        lock(&self.heard).remove(&node);
+        let mut heard = lock(&self.heard);
+        if let Some((mark, _)) = heard.remove(&node) {
+            lock(&self.forgotten).insert(node, mark);
+        }
+    }
+
+    /// Whether `node` has answered since `mark`, and may have restarted afterwards. A new stamp
+    /// then does not cover that answer.
+    pub fn has_forgotten(&self, node: NodeId, mark: HeardMark) -> bool {
+        let last = lock(&self.forgotten).get(&node).copied();
+        last.is_some_and(|last| last > mark)
     }
 
     /// Whether `node` has shown, over its present link, that it has `change`.

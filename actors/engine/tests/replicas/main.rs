@@ -11,6 +11,7 @@ mod future_dates;
 mod half_broken;
 mod hangs;
 mod healed;
+mod history;
 mod holds;
 mod index;
 mod items;
