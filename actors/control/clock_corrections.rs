@@ -15,6 +15,10 @@ use troupe_base::limits::{CLOCK_OFF_MS, ISSUED_AHEAD_MS_MAX};
 /// As a high bit, it lets such a revocation win the merge with every dated one.
 pub(super) const UNDATED: u64 = 1 << 63;
 
+/// A correction may itself be too early, as by a wrong time zone. So one that is at most this much
+/// later replaces it. Any other is a new occasion, and signs nobody out again.
+const AMENDMENT_MS_MAX: u64 = 24 * 3_600_000;
+
 /// When a revocation was made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RevocationDate {
@@ -85,15 +89,19 @@ impl ClockCorrections {
         has_passed_mark && self.correction_of(date, now).is_none()
     }
 
-    /// The time of the first later correction that shows `date` to be wrong.
+    /// The time of the first later correction that shows `date` to be wrong, or of its amendment.
     fn correction_of(&self, date: RevocationDate, now: WallMs) -> Option<u64> {
         let refutes_the_date = |corrected_ms: &u64| {
             let has_come = *corrected_ms <= now.0 + CLOCK_OFF_MS;
             // A backend whose clock is fast may date a revocation this far ahead.
             has_come && corrected_ms + ISSUED_AHEAD_MS_MAX < date.unix_ms
         };
-        let mut later = self.0.range(date.corrections..).map(|(_, ms)| *ms);
-        later.find(refutes_the_date)
+        let later = self.0.range(date.corrections..).map(|(_, ms)| *ms);
+        let mut refuting = later.filter(refutes_the_date);
+
+        let first_ms = refuting.next()?;
+        let amendments = refuting.filter(|ms| *ms <= first_ms + AMENDMENT_MS_MAX);
+        Some(amendments.fold(first_ms, u64::max))
     }
 }
 
@@ -103,10 +111,10 @@ mod tests {
 
     const MINUTE: u64 = 60_000;
 
-    /// The reach of a revocation that was made after one correction, and dated at minute 1000.
+    /// The reach of a revocation that was made after one correction, and dated at minute 5000.
     fn reach(later_corrections: &[u64], now: u64) -> u64 {
         let mut all = ClockCorrections([(0, 0)].into());
-        let date = all.date(1000 * MINUTE);
+        let date = all.date(5000 * MINUTE);
         all.0
             .extend((1..).zip(later_corrections.iter().map(|at| at * MINUTE)));
         all.revoked_up_to_ms(date, WallMs(now * MINUTE)) / MINUTE
@@ -114,15 +122,24 @@ mod tests {
 
     #[test]
     fn a_revocation_from_the_future_reaches_up_to_the_next_correction() {
-        assert_eq!(reach(&[], 50), 1000);
+        assert_eq!(reach(&[], 50), 5000);
         assert_eq!(reach(&[20], 50), 20);
-        assert_eq!(reach(&[20, 40], 50), 20, "nobody is signed out twice");
+        assert_eq!(
+            reach(&[20, 140], 150),
+            140,
+            "the first had a wrong time zone"
+        );
+        assert_eq!(
+            reach(&[20, 2000], 2000),
+            20,
+            "a later occasion signs nobody out"
+        );
         assert_eq!(reach(&[500, 40], 50), 40, "the first was still ahead");
     }
 
     #[test]
     fn a_wrong_or_needless_correction_lifts_no_revocation_for_good() {
-        assert_eq!(reach(&[20], 1000), 1000);
-        assert_eq!(reach(&[985], 990), 1000, "a backend's clock was fast");
+        assert_eq!(reach(&[20], 5000), 5000);
+        assert_eq!(reach(&[4985], 4990), 5000, "a backend's clock was fast");
     }
 }

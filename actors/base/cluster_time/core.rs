@@ -376,6 +376,7 @@ impl ClockEstimate {
         // Clients get this node's clock, unless it is behind or far from the others.
         let estimate = match wall.clamp(earliest, median) {
             _ if own.latest().is_none() => latest.unwrap_or(earliest),
+            _ if self.is_just_corrected(wall, median) => wall,
             nearest if nearest.abs_diff(wall) > CLOCK_OFF_MS => nearest,
             _ => wall,
         };
@@ -438,11 +439,23 @@ impl ClockEstimate {
         };
 
         // A bound that the time has passed already bounds nothing.
-        if is_behind(bound, reached) {
+        let passed = if self.is_just_corrected(wall, median) {
+            median
+        } else {
+            reached
+        };
+        if is_behind(bound, passed) {
             Err(TimeUnknown)
         } else {
             Ok(bound.max(reached))
         }
+    }
+
+    /// Whether this node's clock has leapt a few minutes ahead of the others, and no peer has been
+    /// heard since. After a correction and after a short sleep alike, it is then the right one.
+    fn is_just_corrected(&self, wall: i64, median: i64) -> bool {
+        let furthest = median.saturating_add_unsigned(CLOCK_CORRECTION_MS_MAX);
+        is_ahead(wall, self.awake) && (median..=furthest).contains(&wall)
     }
 }
 
@@ -510,7 +523,18 @@ mod tests {
             }
             core.estimate().at(at(own)).estimate.0
         };
-        for wrong in [RIGHT - CLOCK_DISTRUST_MS, RIGHT + CLOCK_OFF_MS + 1] {
+        let fast = RIGHT + CLOCK_OFF_MS + 1;
+        assert_eq!(corrected(fast, fast, &[RIGHT, RIGHT]), RIGHT);
+        assert_eq!(
+            corrected(RIGHT, fast, &[RIGHT, RIGHT]),
+            fast,
+            "it has only just leapt"
+        );
+
+        for wrong in [
+            RIGHT - CLOCK_DISTRUST_MS,
+            RIGHT + CLOCK_CORRECTION_MS_MAX + 1,
+        ] {
             for started in [RIGHT, wrong] {
                 assert_eq!(corrected(started, wrong, &[RIGHT, RIGHT]), RIGHT);
                 assert_eq!(corrected(started.min(RIGHT), RIGHT, &[wrong, RIGHT]), RIGHT);

@@ -118,7 +118,12 @@ impl OwnClock {
         };
         let is_long = clock.without_jump > before.saturating_add_unsigned(stop_ms_max);
         clock.without_stop = is_long.then_some(before);
-        clock.doubt_ends_ms = now.monotonic_ms + CLOCK_DISTRUST_MS.saturating_sub(saved.doubted_ms);
+
+        // The hour goes on through a restart. But a clock that has moved further than that during
+        // the stop shows a time which nobody has had a chance to correct.
+        let is_restart = now.wall.0 <= saved.highest.0.saturating_add(CLOCK_START_GAP_MS_MAX);
+        let doubted_ms = if is_restart { saved.doubted_ms } else { 0 };
+        clock.doubt_ends_ms = now.monotonic_ms + CLOCK_DISTRUST_MS.saturating_sub(doubted_ms);
         clock
     }
 

@@ -140,6 +140,19 @@ fn restarted(saved: SavedTime, stopped_ms: u64, wrong_ms: i64) -> ClockCore {
 }
 
 #[test]
+fn the_doubt_of_a_short_day_does_not_count_towards_the_hour_after_a_boot_a_year_ahead() {
+    let morning_ms = DAY.cast_unsigned();
+    let morning = restarted(node(0, &[]).to_save(reading(0, 0)), morning_ms, 0);
+
+    let boot_ms = morning_ms + CLOCK_DISTRUST_MS - 1;
+    let ahead = 365 * DAY;
+    let core = restarted(morning.to_save(reading(boot_ms, 0)), boot_ms, ahead);
+    let deletes_by = |after_ms| errors(&core, reading(boot_ms + after_ms, ahead))[2];
+    assert_eq!(deletes_by(CLOCK_DISTRUST_MS - 1), -DAY);
+    assert_eq!(deletes_by(CLOCK_DISTRUST_MS), ahead);
+}
+
+#[test]
 fn a_restart_keeps_a_jump_distrusted_for_the_rest_of_its_hour() {
     for jump in [5000, DAY] {
         let mut core = node(0, &[]);
@@ -617,7 +630,8 @@ fn the_doubt_after_a_long_stop_ends_when_a_majority_confirms_the_time_or_the_clo
 
 #[test]
 fn a_correction_of_minutes_refuses_nothing_in_whatever_order_the_nodes_make_it() {
-    for ahead in [90_000, CLOCK_CORRECTION_MS_MAX.cast_signed()] {
+    let most = CLOCK_CORRECTION_MS_MAX.cast_signed();
+    for ahead in [90_000, most, -90_000, -most] {
         for (peers, own_turn) in [(0, 0), (2, 0), (2, 1), (2, 2), (4, 1), (4, 2), (4, 3)] {
             let mut core = node(ahead, &vec![Some(ahead); usize::from(peers)]);
             for second in 0..60 {
