@@ -11,6 +11,8 @@ use troupe_control::{
     AccessKey, Bucket, ControlSnapshot, CorsRule, Imported, Limits, Permissions, Prefixes, Quotas,
 };
 
+/// Every backup lists all buckets and keys, also one that holds the items of only some buckets. So
+/// each shows what access was withdrawn before it.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Catalog {
     pub(crate) buckets: Vec<BucketEntry>,
@@ -84,9 +86,8 @@ impl Catalog {
         self.buckets.iter().find(|bucket| bucket.id == id)
     }
 
-    /// Takes from the keys what they have lost by the time of a `later` catalog. If that
-    /// `is_whole`, it lacks only deleted keys.
-    pub(crate) fn restrict_keys(&mut self, later: &Catalog, is_whole: bool) {
+    /// Takes from the keys what they have lost by the time of a `later` catalog.
+    pub(crate) fn restrict_keys(&mut self, later: &Catalog) {
         let later: BTreeMap<&str, &KeyEntry> = later
             .keys
             .iter()
@@ -94,7 +95,7 @@ impl Catalog {
             .collect();
         self.keys.retain_mut(|key| {
             let Some(later) = later.get(key.id.as_str()) else {
-                return !is_whole;
+                return false;
             };
             key.expires_ms = later.expiry_before(key.expires_ms).or(key.expires_ms);
             key.may_create_buckets &= later.may_create_buckets;
@@ -106,12 +107,22 @@ impl Catalog {
     /// Keeps these buckets, and the keys that have a permission on them or a name for them.
     pub(crate) fn narrow_to(&mut self, ids: &[BucketId]) {
         self.buckets.retain(|bucket| ids.contains(&bucket.id));
-        self.keys.retain(|key| {
-            self.buckets.iter().any(|bucket| {
-                bucket.grants.iter().any(|grant| grant.key == key.id)
-                    || bucket.local_aliases.iter().any(|(id, _)| *id == key.id)
-            })
-        });
+        self.keys
+            .retain(|key| self.buckets.iter().any(|bucket| bucket.refers_to(key)));
+    }
+
+    /// Drops the secrets of the keys that a restore of these buckets does not need.
+    pub(crate) fn narrow_secrets_to(&mut self, ids: &[BucketId]) {
+        let held: Vec<&BucketEntry> = self
+            .buckets
+            .iter()
+            .filter(|bucket| ids.contains(&bucket.id))
+            .collect();
+        for key in &mut self.keys {
+            if !held.iter().any(|bucket| bucket.refers_to(key)) {
+                key.secret = None;
+            }
+        }
     }
 }
 
@@ -213,6 +224,11 @@ impl BucketEntry {
             held.owner &= later.permissions.owner;
             held.any()
         });
+    }
+
+    fn refers_to(&self, key: &KeyEntry) -> bool {
+        self.grants.iter().any(|grant| grant.key == key.id)
+            || self.local_aliases.iter().any(|(id, _)| *id == key.id)
     }
 
     fn of(control: &ControlSnapshot, bucket: &Bucket) -> BucketEntry {

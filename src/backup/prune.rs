@@ -75,7 +75,10 @@ pub fn prune<'a>(
             // One clock that is ahead must not make all backups old.
             let now = now.min(BackupTime::now());
             let cutoff = find_cutoff(repository, now, retention.keep).await?;
-            let thin_day = retention.thin.map_or(0, |thin| now.minus(thin).day());
+            let thin_day = match retention.thin {
+                Some(thin) => find_cutoff(repository, now, thin).await?.time.day(),
+                None => 0,
+            };
             let (mut pruned, old, needed) = mark(repository, cutoff, thin_day, running).await?;
 
             let mut receipts = Vec::new();
@@ -153,7 +156,8 @@ async fn exclude_scans(
     }
 }
 
-/// The moment back to which a restore must reach. A backup that it does not cover is not old.
+/// The moment `keep` ago, or earlier if the time is in doubt. A backup that it does not cover is
+/// not old.
 async fn find_cutoff(
     repository: &Repository,
     now: BackupTime,

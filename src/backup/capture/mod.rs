@@ -350,7 +350,7 @@ impl RunState<'_> {
         let Description {
             cluster: id,
             now_ms,
-            mut catalog,
+            catalog,
         } = cluster.describe(self.run.has_secrets()).await?;
         if id != self.run.id {
             return Err(BackupError::Refused(
@@ -358,9 +358,6 @@ impl RunState<'_> {
             ));
         }
         let ids = selected(&catalog, options)?;
-        if !options.buckets.is_empty() {
-            catalog.narrow_to(&ids);
-        }
 
         self.track(&ids);
         self.day = BackupTime(now_ms).day();
@@ -388,7 +385,10 @@ impl RunState<'_> {
 
         let mut backup = None;
         if is_due && settled.len() == ids.len() {
-            backup = Some(self.complete(catalog, BackupTime(now_ms), began).await?);
+            backup = Some(
+                self.complete(catalog, &settled, BackupTime(now_ms), began)
+                    .await?,
+            );
             self.all_settled = began;
             self.buckets
                 .values_mut()
@@ -399,8 +399,8 @@ impl RunState<'_> {
         } else {
             self.report_setbacks(&catalog)?;
             if may_omit && !settled.is_empty() {
-                catalog.narrow_to(&settled);
-                self.complete(catalog, BackupTime(now_ms), began).await?;
+                self.complete(catalog, &settled, BackupTime(now_ms), began)
+                    .await?;
             }
         }
 
@@ -460,11 +460,12 @@ impl RunState<'_> {
         Ok(())
     }
 
-    /// Writes a manifest of the buckets of `catalog`, for a round that `began` before the cluster's
+    /// Writes a manifest of the buckets `ids`, for a round that `began` before the cluster's
     /// time was `complete_until`.
     async fn complete(
         &mut self,
-        catalog: Catalog,
+        mut catalog: Catalog,
+        ids: &[BucketId],
         complete_until: BackupTime,
         began: Instant,
     ) -> Result<CreatedBackup, BackupError> {
@@ -487,7 +488,10 @@ impl RunState<'_> {
         }
 
         self.writer.flush_above(0).await?;
-        let contents = self.contents(&catalog);
+        let contents = self.contents(ids);
+        if !contents.is_whole {
+            catalog.narrow_secrets_to(ids);
+        }
         let followed = contents.buckets.keys().map(|id| self.followed(*id));
         let mut body = ManifestBody {
             noted: last.map_or(0, |last| last.body.noted),
@@ -580,16 +584,16 @@ impl RunState<'_> {
         repository.put(names[1], contents).await
     }
 
-    /// What a backup of the buckets of `catalog` holds.
-    fn contents(&self, catalog: &Catalog) -> Contents {
-        let scan = |bucket: &BucketEntry| Some((bucket.id, self.buckets[&bucket.id].scan.clone()?));
-        let omits_none = catalog.buckets.len() == self.buckets.len();
+    /// What a backup of the buckets `ids` holds.
+    fn contents(&self, ids: &[BucketId]) -> Contents {
+        let scan = |id: &BucketId| Some((*id, self.buckets[id].scan.clone()?));
+        let omits_none = ids.len() == self.buckets.len();
         Contents {
             is_whole: self.run.options.buckets.is_empty() && omits_none,
             is_encrypted: self.run.leases.repository.recipient.is_some(),
             has_secrets: self.run.has_secrets(),
             shipper: self.run.shipper,
-            buckets: catalog.buckets.iter().filter_map(scan).collect(),
+            buckets: ids.iter().filter_map(scan).collect(),
         }
     }
 

@@ -68,6 +68,10 @@ pub(super) async fn choose(
         let mut catalog: Catalog = repository
             .get(Name::Catalog(manifest.run, manifest.contents))
             .await?;
+        // A backup of some buckets also lists those whose items it lacks.
+        catalog
+            .buckets
+            .retain(|entry| contents.is_whole || contents.buckets.contains_key(&entry.id));
         let find = |name: &str| {
             catalog
                 .named(name)
@@ -88,7 +92,7 @@ pub(super) async fn choose(
                     .aliases
                     .sort_by_key(|alias| alias != name);
             }
-            // A backup of some buckets says nothing about the others.
+            // A backup of some buckets cannot restore the others.
             _ if !contents.is_whole => continue,
             Some((name, None)) => {
                 let names: Vec<String> = catalog.buckets.iter().map(BucketEntry::name).collect();

@@ -408,7 +408,7 @@ impl<'a> Restore<'a> {
         chosen: Manifest,
     ) -> Result<(), BackupError> {
         let repository = self.repository;
-        let mut has_whole = false;
+        let mut has_seen_keys = false;
         let mut pending: Vec<&mut BucketEntry> = self
             .parts
             .iter_mut()
@@ -418,7 +418,7 @@ impl<'a> Restore<'a> {
         let mut unread = None;
 
         let mut manifests = repository.written_manifests(PointInTime::END);
-        while !(has_whole && pending.is_empty())
+        while !(has_seen_keys && pending.is_empty())
             && let Some(manifest) = manifests
                 .try_next()
                 .await?
@@ -431,21 +431,19 @@ impl<'a> Restore<'a> {
             // A forged manifest could pass an old catalog off as the newest.
             let read = async {
                 repository.content(Name::Manifest(manifest)).await?;
-                let later: Catalog = repository
-                    .get(Name::Catalog(manifest.run, manifest.contents))
-                    .await?;
-                Ok((later, repository.contents(manifest).await?))
+                repository
+                    .get::<Catalog>(Name::Catalog(manifest.run, manifest.contents))
+                    .await
             };
-            let Some((later, contents)) = intact(read.await)? else {
+            let Some(later) = intact(read.await)? else {
                 unread.get_or_insert(manifest.time);
                 continue;
             };
             seen.insert((manifest.run, manifest.contents));
 
-            // Only a backup of the whole cluster shows that a key is gone.
-            if !has_whole {
-                has_whole = contents.is_whole;
-                catalog.restrict_keys(&later, has_whole);
+            if !has_seen_keys {
+                has_seen_keys = true;
+                catalog.restrict_keys(&later);
             }
             pending.retain_mut(|bucket| {
                 let same = later

@@ -2,17 +2,17 @@
 
 use super::model::{Model, key};
 use super::world::World;
-use crate::catalog::KeyEntry;
+use crate::catalog::{Catalog, GrantEntry, KeyEntry};
 use crate::repository::names::{Manifest, Name};
 use crate::repository::order::PointInTime;
 use crate::{
     BackupError, BackupTime, Cluster, PartitionFilter, Restore, RestoreMode, RestoreOptions,
-    RestoreTime, Retention,
+    RestoreReport, RestoreTime, Retention,
 };
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::{WallMs, simulate_clocks};
-use troupe_control::Limits;
+use troupe_control::{Limits, Permissions};
 
 /// In hours, as all times here.
 const DAY: i64 = 24;
@@ -42,6 +42,33 @@ async fn newest(world: &World) -> Manifest {
         .await
         .unwrap()
         .unwrap()
+}
+
+fn access_key(id: &str) -> KeyEntry {
+    KeyEntry {
+        id: id.to_owned(),
+        name: String::new(),
+        secret: Some("secret".to_owned()),
+        expires_ms: None,
+        may_create_buckets: false,
+        is_imported: false,
+        limits: Limits::default(),
+    }
+}
+
+/// The plan of a restore into a new cluster.
+async fn planned(world: &World, at: BackupTime) -> RestoreReport {
+    let options = RestoreOptions {
+        bucket: None,
+        partitions: PartitionFilter::All,
+        into: None,
+        at: Some(RestoreTime::At(at)),
+        mode: RestoreMode::Missing,
+        revives_access: false,
+    };
+    let target = Model::new(0);
+    let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
+    plan.await.unwrap().report().clone()
 }
 
 /// One backup just after each of these hours. Each holds its index.
@@ -90,16 +117,10 @@ async fn the_last_backup_is_the_newest_whatever_any_clock_says() {
 async fn a_deleted_key_stays_deleted_whichever_clock_was_wrong() {
     for (deleted, now) in [(1, -DAY), (YEAR, 2), (-DAY, 2)] {
         let world = World::new(1);
-        let entries = ["kept", "deleted"].map(|id| KeyEntry {
-            id: id.to_owned(),
-            name: String::new(),
-            secret: Some("secret".to_owned()),
-            expires_ms: None,
-            may_create_buckets: false,
-            is_imported: false,
-            limits: Limits::default(),
-        });
-        world.cluster.keys.replace(entries.into());
+        world
+            .cluster
+            .keys
+            .replace(["kept", "deleted"].map(access_key).into());
         set_clock(0);
         let before = world.create().await.unwrap().time;
         world.cluster.keys.borrow_mut().pop();
@@ -107,21 +128,49 @@ async fn a_deleted_key_stays_deleted_whichever_clock_was_wrong() {
         world.create().await.unwrap();
 
         set_clock(now);
-        let options = RestoreOptions {
-            bucket: None,
-            partitions: PartitionFilter::All,
-            into: None,
-            at: Some(RestoreTime::At(before)),
-            mode: RestoreMode::Missing,
-            revives_access: false,
-        };
-        let target = Model::new(0);
-        let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
-        let report = plan.await.unwrap().report().clone();
+        let report = planned(&world, before).await;
         assert_eq!(report.time, before);
         assert_eq!(report.keys, ["kept"], "deleted at {deleted}");
         assert_eq!(report.warnings.concat().contains("future"), deleted > now);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_of_another_bucket_shows_withdrawn_access_but_no_secrets() {
+    let mut world = World::new(1);
+    world
+        .cluster
+        .keys
+        .replace(["denied", "deleted"].map(access_key).into());
+    world.cluster.grants.replace(vec![GrantEntry {
+        key: "denied".to_owned(),
+        permissions: Permissions {
+            read: true,
+            write: false,
+            owner: false,
+        },
+        read_prefix: None,
+        write_prefix: None,
+    }]);
+    write(&world, 1);
+    let before = world.create().await.unwrap().time;
+
+    world.cluster.keys.borrow_mut().pop();
+    world.cluster.grants.borrow_mut().clear();
+    world.cluster.has_twin.set(true);
+    world.options.buckets = vec!["twin".to_owned()];
+    write(&world, 2);
+    world.create().await.unwrap();
+
+    let report = planned(&world, before).await;
+    assert_eq!(report.keys, ["denied"]);
+    assert!(report.warnings.concat().contains("denied has lost access"));
+    assert_eq!(restored(&world, None).await, 1);
+
+    let partial = newest(&world).await;
+    let name = Name::Catalog(partial.run, partial.contents);
+    let catalog: Catalog = world.repository.get(name).await.unwrap();
+    assert_eq!(catalog.keys[0].secret, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -254,4 +303,18 @@ async fn a_thinned_day_keeps_the_last_backup_of_each_generation() {
         .await
         .unwrap();
     assert_eq!(remaining(&world).await, [1, 3, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_boot_in_the_future_thins_no_recent_day() {
+    let world = backed_up_at(&[0, 2, 5 * DAY, 5 * DAY + 2, 6 * DAY, YEAR]).await;
+    set_clock(YEAR + 1);
+    let retention = Retention {
+        keep: Duration::from_secs(35 * 86_400),
+        thin: Some(Duration::from_secs(2 * 86_400)),
+    };
+    crate::prune(&world.repository, retention, false, &world.meter)
+        .await
+        .unwrap();
+    assert_eq!(remaining(&world).await, [1, 2, 3, 4, 5]);
 }

@@ -51,6 +51,8 @@ pub(super) struct Model {
     /// Whether it refuses notes.
     pub(super) is_full: Cell<bool>,
     pub(super) keys: RefCell<Vec<KeyEntry>>,
+    /// The permissions on [`BUCKET`].
+    pub(super) grants: RefCell<Vec<GrantEntry>>,
     /// By how much the answer to the next release of a hold is late.
     pub(super) stall: Cell<Duration>,
     rng: RefCell<StdRng>,
@@ -84,6 +86,7 @@ impl Model {
             notes,
             is_full,
             keys: RefCell::default(),
+            grants: RefCell::default(),
             stall: Cell::default(),
             rng: rng.into(),
             rows,
@@ -163,7 +166,10 @@ impl Model {
         match request {
             Request::Describe { .. } => {
                 let mut catalog = Catalog {
-                    buckets: vec![BucketEntry::new(BUCKET, "mail".to_owned())],
+                    buckets: vec![BucketEntry {
+                        grants: self.grants.borrow().clone(),
+                        ..BucketEntry::new(BUCKET, "mail".to_owned())
+                    }],
                     keys: self.keys.borrow().clone(),
                 };
                 catalog.buckets.extend(
