@@ -222,7 +222,7 @@ impl Acceptor {
             | DecreeMessage::Accepted { .. }
             | DecreeMessage::Refused { .. } => None,
         };
-        debug_assert!(
+        assert!(
             (self.number, self.promised) >= before,
             "a promise is never taken back"
         );
@@ -419,6 +419,7 @@ impl AcceptorRecovery {
             | DecreeMessage::Prepare { .. }
             | DecreeMessage::Accept { .. } => return false,
         }
+
         self.advance()
     }
 
