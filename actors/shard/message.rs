@@ -205,7 +205,9 @@ impl MergeAnswer {
     /// follower's stamp can cover a read repair.
     pub fn encode_all(progress: StoreProgress, answers: &[MergeAnswer]) -> Vec<u8> {
         let mut body = to_bytes(&progress);
-        body.extend(answers.iter().flat_map(to_bytes));
+        for answer in answers {
+            body = postcard::to_extend(answer, body).expect("a vector grows");
+        }
         body
     }
 

@@ -65,6 +65,8 @@ pub struct LinkState {
     pub addr: Option<String>,
     /// The smoothed ping round-trip time in microseconds. `None` before the first pong.
     pub round_trip_us: Option<u64>,
+    /// The shortest one on the present link. Unlike the smoothed time, it does not grow under load.
+    pub least_round_trip_us: Option<u64>,
     /// When the latest pong arrived.
     pub answered_at: Option<Instant>,
     /// The 95th percentile of recent response times in microseconds, for hedging. `None` before the

@@ -31,10 +31,11 @@ use troupe_quorum::router::Router;
 use troupe_shard::{LossCount, ProposalId, Shards};
 use troupe_transport::Subsystem;
 
-/// Whether a round trip to `peer` is long enough to be worth one more message.
+/// Whether a round trip to `peer` is long enough to be worth one more message. A peer that is only
+/// busy does not count: the message would add to its load.
 pub(crate) fn is_distant(router: &Router, peer: NodeId) -> bool {
     let links = router.peers().links();
-    let round_trip_us = links.get(&peer).and_then(|link| link.round_trip_us);
+    let round_trip_us = links.get(&peer).and_then(|link| link.least_round_trip_us);
     round_trip_us >= Some(EARLY_OUTCOME_ROUND_TRIP_US_MIN)
 }
 

@@ -515,6 +515,7 @@ const SETTLING_PONGS: u8 = 8;
 pub(crate) struct RoundTrip {
     latest: Duration,
     smoothed_us: Option<u64>,
+    least_us: Option<u64>,
     pongs: u8,
     answers_us: Vec<u32>,
     oldest: usize,
@@ -526,6 +527,7 @@ impl RoundTrip {
         self.latest = time;
         let time_us = micros(time);
         self.pongs = self.pongs.saturating_add(1);
+        self.least_us = Some(time_us.min(self.least_us.unwrap_or(u64::MAX)));
         self.smoothed_us = Some(match self.smoothed_us {
             None => time_us,
             Some(smoothed_us) if self.pongs <= SETTLING_PONGS && time_us < smoothed_us => time_us,
@@ -547,6 +549,11 @@ impl RoundTrip {
     /// The smoothed ping time, in microseconds.
     pub(crate) fn smoothed_us(&self) -> Option<u64> {
         self.smoothed_us
+    }
+
+    /// The shortest ping time, in microseconds.
+    pub(crate) fn least_us(&self) -> Option<u64> {
+        self.least_us
     }
 
     /// The 95th percentile of the latest answers, in microseconds.

@@ -634,6 +634,7 @@ fn one_late_pong_moves_the_smoothed_time_by_an_eighth() {
     round_trip.pong(Duration::from_micros(800));
     round_trip.pong(Duration::from_micros(8800));
     assert_eq!(round_trip.smoothed_us(), Some(1800));
+    assert_eq!(round_trip.least_us(), Some(800));
 }
 
 #[test]

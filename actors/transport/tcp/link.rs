@@ -408,9 +408,11 @@ impl LinkTask {
         }
         let times = self.connection.round_trip();
         let round_trip_us = times.smoothed_us();
+        let least_round_trip_us = times.least_us();
         let answer_p95_us = times.answer_p95_us();
         self.hub.roster().note(self.peer, |state| {
             state.round_trip_us = round_trip_us;
+            state.least_round_trip_us = least_round_trip_us;
             state.answer_p95_us = answer_p95_us;
             state.answered_at = Some(clock::monotonic_now());
             state.is_suspected = false;

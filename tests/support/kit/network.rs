@@ -479,6 +479,7 @@ impl Transport for MemoryNode {
                 is_up: inner.is_up(self.id, *id),
                 addr: Some("memory:0".to_owned()),
                 round_trip_us: measured_us.or(Some(1)),
+                least_round_trip_us: measured_us.or(Some(1)),
                 answer_p95_us: measured_us.is_none().then_some(1),
                 is_backlogged: inner.is_backlogged,
                 boot: node.boot,
