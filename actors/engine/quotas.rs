@@ -3,6 +3,9 @@
 //! Every second, one replica of each shard is asked for its totals. In between, a bucket is assumed
 //! to grow as this node's replicas of it do. If no replica of a shard responds, its usage is
 //! extrapolated from the other shards.
+//!
+//! No write waits for this estimate. The limits of keys and users must withstand a burst, so
+//! [`troupe_replication::quota`] counts those before a write when room is short.
 
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
