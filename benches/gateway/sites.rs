@@ -63,8 +63,19 @@ const ROWS: [(Call, &str); 10] = [
     (Call::Count, "`incr` beside one at each other site"),
 ];
 
-/// Makes a call at a site, and returns its duration. `None` if the server has no such call.
-type Timer<'t> = &'t dyn Fn(Call, usize) -> Option<Duration>;
+impl Call {
+    /// Each site, with another that writes for its polls. A poll may hear sooner of one writer than
+    /// of the other, so both are tried.
+    fn site_pairs(self) -> impl Iterator<Item = (usize, usize)> {
+        let is_poll = matches!(self, Call::PollItem | Call::PollRange);
+        let writers = if is_poll { SITES - 1 } else { 1 };
+        (0..SITES)
+            .flat_map(move |site| (1..=writers).map(move |step| (site, (site + step) % SITES)))
+    }
+}
+
+/// Makes a call at the first site, and returns its duration. `None` if the server has no such call.
+type Timer<'t> = &'t dyn Fn(Call, usize, usize) -> Option<Duration>;
 
 /// Measures one server after the other, and prints the table.
 pub(crate) fn print(options: &Options, folder: &Path) {
@@ -118,13 +129,13 @@ pub(crate) fn print(options: &Options, folder: &Path) {
 /// ever adds time.
 fn column(options: &Options, network: &Network, timer: Timer<'_>) -> Vec<String> {
     let cell = |call: Call| {
-        let least = |site| {
+        let least = |(site, far)| {
             (0..options.rounds.get())
-                .map(|_| timer(call, site))
+                .map(|_| timer(call, site, far))
                 .min()
                 .flatten()
         };
-        let times: Vec<Duration> = (0..SITES).map(least).collect::<Option<_>>()?;
+        let times: Vec<Duration> = call.site_pairs().map(least).collect::<Option<_>>()?;
         let [best, worst] = [times.iter().min()?, times.iter().max()?]
             .map(|time| format!("{:.1}", time.div_duration_f64(ROUND_TRIP)));
         Some(if best == worst {
@@ -191,8 +202,7 @@ fn woken_after(write: impl FnOnce() + Send, wait: impl FnOnce()) -> Duration {
     })
 }
 
-// ---- Troupe and Garage ----
-
+/// The column of Troupe or of Garage.
 fn measure_k2v(options: &Options, network: &Network, program: &Path, folder: &Path) -> Vec<String> {
     let credentials = garage::credentials();
     let _nodes = garage::start_nodes(&addresses(network), folder, |site| {
@@ -226,9 +236,9 @@ fn measure_k2v(options: &Options, network: &Network, program: &Path, folder: &Pa
             .ok_or(index.to_string())
     });
     let has_transactions = program == options.program;
-    column(options, network, &|call, site| {
+    column(options, network, &|call, site, far| {
         let is_known = has_transactions || !matches!(call, Call::Set | Call::Take | Call::Count);
-        is_known.then(|| time_k2v(call, &clients, site))
+        is_known.then(|| time_k2v(call, &clients, site, far))
     })
 }
 
@@ -273,9 +283,9 @@ fn time_additions(clients: &[Client], site: usize) -> Duration {
     })
 }
 
-fn time_k2v(call: Call, clients: &[Client], site: usize) -> Duration {
+fn time_k2v(call: Call, clients: &[Client], site: usize, far: usize) -> Duration {
     let client = &clients[site];
-    let far = clients[(site + 1) % SITES].clone();
+    let far = clients[far].clone();
     let post = |pk: &str, name: &str, body: Value| post(client, pk, name, &body);
     let wake = |poll: Request, sk: String| {
         let mut waiting = client.begin(poll);
@@ -345,8 +355,7 @@ fn request_id() -> String {
     )
 }
 
-// ---- etcd ----
-
+/// The column of etcd.
 fn measure_etcd(options: &Options, network: &Network, folder: &Path) -> Vec<String> {
     let addresses = addresses(network);
     let start = |site| {
@@ -366,8 +375,8 @@ fn measure_etcd(options: &Options, network: &Network, folder: &Path) -> Vec<Stri
         .map(|(pk, sk)| json!({ "requestPut": put(&format!("{pk}/{sk}")) }))
         .collect();
     ask_etcd(addresses[0].0, "kv/txn", &json!({ "success": puts }));
-    column(options, network, &|call, site| {
-        time_etcd(call, addresses[site].0, addresses[(site + 1) % SITES].0)
+    column(options, network, &|call, site, far| {
+        time_etcd(call, addresses[site].0, addresses[far].0)
     })
 }
 
