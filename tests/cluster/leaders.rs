@@ -4,7 +4,7 @@ use crate::health::wait_until_ready;
 use crate::stalled_disk::start_with_a_disk_that_stalls;
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, Ordering};
-use troupe_harness::{Client, Cluster, Connection, Home, now_s, wait_until};
+use troupe_harness::{Client, Cluster, Connection, Home, now_s, wait_for_text, wait_until};
 
 /// Enough partitions that each node leads some.
 const PARTITIONS: usize = 12;
@@ -103,6 +103,9 @@ fn a_leader_zone_leads_all_transactions_and_they_go_on_when_it_is_lost() {
     pass_jobs(&cluster.client(0), "queue");
     let staged = cluster.command(0, &["layout", "config", "--leader-zones", "all"]);
     assert!(staged.contains("All zones lead transactions."), "{staged}");
+
+    let change = format!("of the shards in place of node {}", &id[..16]);
+    wait_for_text(&change, || cluster.node(0).log());
 }
 
 #[test]
