@@ -1186,6 +1186,7 @@ impl AntiEntropyCore {
                 AntiEntropyResponse::Declined
             }
         };
+
         effects.push(Effect::Reply { request, answer });
     }
 

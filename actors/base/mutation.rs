@@ -3,7 +3,8 @@
 //! A [`mutation!`](crate::mutation!) stands at the place of each bug. Only tests call [`turn_on`].
 //! Without debug assertions [`is_on`] is the constant `false`, and the compiler removes the branch.
 //!
-//! A bug that a direct unit test catches needs no mutation, unless it proves the checks of a search.
+//! A bug that a direct unit test catches needs no mutation, unless it proves the checks of a
+//! search.
 
 use std::cell::Cell;
 

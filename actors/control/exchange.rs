@@ -107,6 +107,7 @@ pub(super) fn in_messages(
             .iter()
             .map(|(key, value)| key.len() + value.len())
             .sum();
+
         let count = messages.len();
         match messages.last_mut() {
             Some((its_buckets, its_rows)) if bytes + added <= CONTROL_MESSAGE_BYTES_MAX => {

@@ -163,6 +163,7 @@ impl StatusTracker {
             return None;
         }
         self.is_stale = false;
+
         let readiness = self.readiness(durable, peers);
         let serves_when_cut_off =
             uptime_ms >= START_WITHOUT_PEERS_MS && self.may_serve_cut_off(durable);
@@ -173,6 +174,7 @@ impl StatusTracker {
             foreign,
             is_recovering_promises,
         };
+
         let has_changed = self.reported.as_ref() != Some(&status);
         self.reported = Some(status.clone());
         has_changed.then_some(status)

@@ -29,8 +29,8 @@ use troupe_store::range::KeyRange;
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::{Snapshot, StoreError, StoreSnapshot};
 
-/// How many pauses of [`DECREE_STAGGER_MS`] a node leaves each one before it to record a correction.
-/// A decree takes three commits, which may last a second each on slow disks.
+/// How many pauses of [`DECREE_STAGGER_MS`] a node leaves each one before it to record a
+/// correction. A decree takes three commits, which may last a second each on slow disks.
 const PAUSES_PER_TURN: usize = 3;
 
 /// After so many pauses a node proposes the correction itself.

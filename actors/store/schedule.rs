@@ -208,12 +208,14 @@ pub(super) fn scan_due<'v>(
 ) -> Result<(), StoreError> {
     let low = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.raw()));
     let high = Bound::Excluded(now.0.saturating_add(1).to_be_bytes().to_vec());
+
     for row in view.range(Keyspace::Expiries, (low, high), false)? {
         let (key, row) = row?;
         // Reads go by the items, so a damaged row here hides nothing and fails no request.
         let Some((at, partition, sort_key)) = expiries::split_key(key) else {
             continue;
         };
+
         let delta = expiries::decode(row).unwrap_or_default();
         let due = ScheduleRow {
             at,

@@ -86,13 +86,16 @@ impl BatchGate {
     pub async fn enter(self: &Arc<BatchGate>, bucket: BucketId) -> RunningBatch {
         let of_bucket = (bucket, 0)..=(bucket, u64::MAX);
         let deadline = now() + BATCH_HOLD;
+
         loop {
+            // Subscribing before the check ensures that no release is missed.
             let changed = self.changed.notified();
             let expires = {
                 let mut state = self.state();
                 match state.holds.range(of_bucket.clone()).next() {
                     Some((_, expires)) if now() < deadline => deadline.min(*expires),
                     Some(_) | None => {
+                        // Removing an expired hold lets its release report that it has not lasted.
                         state.holds.retain(|hold, _| !of_bucket.contains(hold));
                         let number = state.next_number();
                         state.running.insert((bucket, number), now());
@@ -106,6 +109,7 @@ impl BatchGate {
                     }
                 }
             };
+
             let _ = timeout_at(expires, changed).await;
         }
     }
@@ -123,16 +127,19 @@ impl BatchGate {
             self.changed.notify_waiters();
             return has_lasted;
         }
+
         let expires = *self
             .state()
             .holds
             .entry((bucket, hold))
             .or_insert(now() + BATCH_HOLD);
+
         loop {
             let changed = self.changed.notified();
             let Some(oldest) = self.state().oldest_batch(bucket) else {
                 return true;
             };
+
             // The deletion of a range can take minutes. Other batches must not wait for it again
             // and again.
             if timeout_at(expires.min(oldest + BATCH_HOLD), changed)

@@ -330,6 +330,8 @@ impl Group {
                 .new_candidates(&mut seen)
                 .into_iter()
                 .flat_map(TakeCandidates::keys);
+
+            // An item gets one place, also if several requests name it.
             for sort_key in named.chain(candidates) {
                 places
                     .entry(request.key(sort_key))
@@ -339,6 +341,7 @@ impl Group {
                     });
             }
         }
+
         Group {
             requests,
             items,

@@ -177,6 +177,7 @@ fn next_role(
 ) -> Result<NodeAssignedRole, CliError> {
     let before = layout.next_role(id);
     let no_role = || CliError::NoRoleYet(short(id));
+
     let zone = args
         .zone
         .clone()
@@ -190,6 +191,7 @@ fn next_role(
         true => before.map(|role| role.tags).unwrap_or_default(),
         false => args.tags.clone(),
     };
+
     Ok(NodeAssignedRole {
         zone: zone.ok_or_else(no_role)?,
         tags,
@@ -269,6 +271,7 @@ async fn preview(client: &Client, next: u64) -> Result<String, CliError> {
     let preview = client
         .post("PreviewClusterLayoutChanges", &[], &json!({}))
         .await?;
+
     Ok(match preview {
         PreviewClusterLayoutChangesResponse::Error { error } => {
             format!("\n\nThese changes cannot be applied: {error}\n")
@@ -288,6 +291,7 @@ async fn preview(client: &Client, next: u64) -> Result<String, CliError> {
                 );
                 flag = " --allow-down-nodes";
             }
+
             text += &format!(
                 "To apply:   troupe layout apply --version {next}{flag}\nTo forget:  troupe layout revert\n"
             );

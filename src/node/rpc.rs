@@ -125,6 +125,7 @@ impl Rpc {
         // Before the links start, so that no removed node is admitted in between.
         let excluding = exclude_removed(own, engine.control.clone(), Arc::clone(&self.tcp));
         self.tcp.start(services).map_err(NodeError::Thread)?;
+
         self.tasks.extend([
             actix_rt::spawn(excluding),
             actix_rt::spawn(report_if_alone(

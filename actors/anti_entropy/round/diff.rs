@@ -123,6 +123,7 @@ fn compare_runs(
     let ends = runs
         .iter()
         .map(|(last, digest)| (Some(last.clone()), *digest));
+
     let mut after = span.after.clone();
     for (last, digest) in ends.chain([(None, 0)]) {
         let run = Span {
@@ -131,6 +132,7 @@ fn compare_runs(
             last: last.clone().or_else(|| span.last.clone()),
         };
         after = last;
+
         // That gap is empty if the last run ends where the span does.
         if run.after.is_some() && run.after == run.last {
             continue;

@@ -49,6 +49,7 @@ pub(super) fn update(
     if let Some(may) = may_create_buckets {
         after.may_create_buckets.set(stamp, may);
     }
+
     let mut delta = ControlState::default();
     if after != *before {
         delta.keys.insert(id, Lifetime::Live(after));

@@ -19,6 +19,7 @@ pub(super) fn create(
         return Err(ControlError::AdminTokenIdTaken(id));
     }
     check_scope(&scope)?;
+
     let token = AdminTokenState {
         secret_sha256,
         created_ms: stamp.time_ms,
@@ -52,6 +53,7 @@ pub(super) fn update(
         check_scope(&scope)?;
         after.scope.set(stamp, scope);
     }
+
     let mut delta = ControlState::default();
     if after != *before {
         delta.admin_tokens.insert(id, Lifetime::Live(after));

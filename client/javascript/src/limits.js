@@ -1,4 +1,4 @@
-// Every bound and default of the client, with its reason.
+// Most bounds and defaults of the client, each with its reason.
 
 /** How long a node may be silent during a call. Then the attempt has failed. */
 export const TIMEOUT_SECONDS = 30

@@ -301,7 +301,8 @@ impl Bucket {
     ///
     /// # Errors
     /// [`Error::InvalidToken`] or [`Error::InvalidRequest`] if the server does not know the marker.
-    /// [`Error::MarkerExpired`] or [`Error::MarkerLost`]: poll without one, to get the complete content of the range.
+    /// [`Error::MarkerExpired`] or [`Error::MarkerLost`]: poll without one, to get the complete
+    /// content of the range.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {

@@ -1,4 +1,4 @@
-//! All limits and defaults of the client.
+//! Most limits and defaults of the client.
 
 use std::time::Duration;
 

@@ -229,6 +229,7 @@ impl Queue {
                 queue: self.clone(),
             })
         };
+
         serde_json::from_slice::<WirePage<WireJob>>(body)?
             .items
             .into_iter()

@@ -374,6 +374,7 @@ fn keys_of(snapshot: &ControlSnapshot, bucket: &Bucket) -> Vec<GetBucketInfoKey>
         .copied()
         .collect();
     let keys = ids.into_iter().filter_map(|id| snapshot.key_by_id(id));
+
     keys.map(|key| GetBucketInfoKey {
         access_key_id: key.id.to_string(),
         name: key.name.to_string(),

@@ -91,7 +91,7 @@ pub(crate) const POLL_TIMEOUT_S_MIN: u64 = 1;
 pub(crate) const POLL_TIMEOUT_S_MAX: u64 = 600;
 
 /// Partitions that one watch may list. Each adds a seen marker to the event id: with three
-/// replicas, the id stays below 5 KiB and passes the header limits of proxies. Beyond it: 400.
+/// replicas, the id fits the 8 KiB that proxies allow for a header. Beyond it: 400.
 pub(crate) const WATCH_PARTITIONS_MAX: usize = 64;
 
 /// Stamps and positions that are read of a list's event id: enough if each partition has joined its

@@ -80,6 +80,7 @@ impl<'a> Query<'a> {
                 "tokens" => raise(&mut query.has_tokens, "tokens", value)?,
                 _ => !query.others.insert(name.clone()),
             };
+
             if is_repeated {
                 return Err(QueryError::Repeated {
                     name: name.into_owned(),

@@ -1,4 +1,4 @@
-"""All limits and defaults of the client. Times are in seconds."""
+"""Most limits and defaults of the client. Times are in seconds."""
 
 TIMEOUT = 30.0
 """How long a node may be silent during a call. Then the attempt has failed."""

@@ -153,6 +153,7 @@ async fn respond_if_changed(
                 });
             }
         }
+
         tokio::task::yield_now().await;
     }
 }

@@ -25,6 +25,7 @@ pub(super) async fn pace(account: Account, last_page: Duration) {
     if !account.is_user() {
         return;
     }
+
     let next = NEXT.with(FairSemaphore::clone);
     let cost = last_page + FAN_OUT_PAGE_OVERHEAD;
     let mut turn = Box::pin(async move {
@@ -35,6 +36,7 @@ pub(super) async fn pace(account: Account, last_page: Duration) {
                 u64::try_from(cost.as_micros()).unwrap_or(u64::MAX),
             )
             .await;
+
         let now = Instant::now();
         let paid_at = PAID_AT.get().max(now);
         let wait = (paid_at - now).saturating_sub(FAN_OUT_BURST);
@@ -44,6 +46,7 @@ pub(super) async fn pace(account: Account, last_page: Duration) {
         }
         PAID_AT.set(paid_at + cost * FAN_OUT_TIME_DIVISOR);
     });
+
     if turn.as_mut().now_or_never().is_none() {
         // In a task, because a response whose client stalls is not polled, and would keep its
         // permit.
