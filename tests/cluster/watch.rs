@@ -148,18 +148,26 @@ fn followers_are_told_of_a_loss_that_an_operator_accepts_and_of_a_new_cluster() 
                 .iter()
                 .all(|follower| follower.reasons.iter().any(|reason| reason == "lost"))
         );
+    };
+
+    // Node 0 is the one that remains. If it had all that the followers have, nothing would be lost.
+    let see_what_node_0_misses = |cluster: &mut Cluster, round| {
+        (0..3).for_each(|at| cluster.wait_until_incarnation_is_persisted(at));
+        cluster.stop(0);
+        change(&cluster.client(1), round);
+        let mut followers = QUERIES.map(|query| cluster.client(1).watch(query));
+        for follower in &mut followers {
+            follower.until("ready");
+        }
+        (1..3).for_each(|at| cluster.kill(at));
         followers
     };
-    let mut followers = QUERIES.map(|query| cluster.client(0).watch(query));
-    followers
-        .iter_mut()
-        .for_each(|follower| _ = follower.until("ready"));
-    (0..3).for_each(|at| cluster.wait_until_incarnation_is_persisted(at));
+
+    let followers = see_what_node_0_misses(&mut cluster, 1);
     for at in [1, 2] {
-        cluster.kill(at);
         crate::faults::lose_disk(&cluster.home(at).path().join("meta"));
     }
-    [1, 2].into_iter().for_each(|at| cluster.start_node(at));
+    (0..3).for_each(|at| cluster.start_node(at));
     for at in [1, 2] {
         troupe_harness::wait_until("the node knows its shards", || {
             match cluster.gauge(at, "shards_recovering") {
@@ -172,9 +180,9 @@ fn followers_are_told_of_a_loss_that_an_operator_accepts_and_of_a_new_cluster() 
         .into_iter()
         .for_each(|at| _ = cluster.command(at, &["repair", "lost-data", "--yes"]));
     (0..3).for_each(|at| cluster.wait_until_served(at));
-    let followers = check_lost(followers, &cluster.client(0));
+    check_lost(followers, &cluster.client(0));
 
-    (0..3).for_each(|at| cluster.kill(at));
+    let followers = see_what_node_0_misses(&mut cluster, 2);
     crate::new_cluster::revive(&mut cluster, 0);
     cluster.start_node(0);
     cluster.wait_until_served(0);

@@ -354,12 +354,12 @@ fn a_change_that_a_replica_receives_during_the_poll_is_returned() {
         let range = KeyRange::all();
         let changes = replicas.changes(&partition("pk"), range, marker).await;
         let changes = changes.expect("nothing fails here");
-        // The other replicas are repaired by reads.
+        // The other replicas are repaired by reads. The poll's own links to them stay up.
+        let [polling, gateway] = [0, 3].map(|at| cluster.nodes[at].id);
+        cluster.network.sever(polling, gateway);
         while [0, 1, 2].iter().any(|at| cluster.held(*at, "b") != ["v"]) {
             cluster.item(0, "b").await.expect("nothing fails here");
-            cluster.sever(0);
             cluster.item(3, "b").await.expect("nothing fails here");
-            cluster.reconnect(0);
         }
         let shown: Vec<_> = read_all(changes)
             .await
