@@ -8,14 +8,15 @@
 //!
 //! A damaged row counts as missing. Followers are then told of a loss, which keeps their data.
 
-use crate::StoreError;
 use crate::group::Group;
 use crate::keys::environment::{decode_u64, decode_u64s, encode_u64, encode_u64s};
 use crate::rows::{Keyspace, RowView};
+use crate::{CommitError, StoreError};
+use arc_swap::ArcSwapOption;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use troupe_base::clock::LeaseClock;
 use troupe_base::lock;
 use troupe_causality::{StoreChange, Timeline};
@@ -34,7 +35,11 @@ pub struct StoreProgress {
 
 /// The rows of the history, in memory. No method waits for the disk.
 #[derive(Debug, Default)]
-pub struct Timelines(Mutex<State>);
+pub struct Timelines {
+    state: Mutex<State>,
+    /// The change of a running [`Timelines::commit_in_one_step`].
+    under_way: ArcSwapOption<StoreChange>,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -49,17 +54,17 @@ impl Timelines {
     /// Records the changes from now on in a new timeline. It gets a row with its first change, so
     /// the loss of a run in which nothing changed is no loss.
     pub fn begin(&self, timeline: Timeline) {
-        lock(&self.0).running = Some((timeline, LeaseClock::start()));
+        lock(&self.state).running = Some((timeline, LeaseClock::start()));
     }
 
     /// Covers every snapshot that was taken before this call. Its position is 0 if there is none.
     pub fn last_change(&self) -> StoreChange {
-        lock(&self.0).last
+        lock(&self.state).last
     }
 
     /// Covers all that was read or committed before this call.
     pub fn progress(&self) -> StoreProgress {
-        let state = lock(&self.0);
+        let state = lock(&self.state);
         let running = state.running.as_ref().map(|(timeline, _)| *timeline);
         StoreProgress {
             running: running.unwrap_or_default(),
@@ -69,14 +74,14 @@ impl Timelines {
 
     /// Whether this store has made the change, and still has it.
     pub fn contains(&self, change: StoreChange) -> bool {
-        let end = lock(&self.0).ends.get(&change.timeline).copied();
+        let end = lock(&self.state).ends.get(&change.timeline).copied();
         end.is_some_and(|end| change.position <= end)
     }
 
     /// The last change of each timeline, the newest first.
     pub fn ends(&self) -> Vec<StoreChange> {
         let change = |(&timeline, &position)| StoreChange { timeline, position };
-        let state = lock(&self.0);
+        let state = lock(&self.state);
         let mut ends: Vec<StoreChange> = state.ends.iter().map(change).collect();
         ends.sort_by_key(|end| std::cmp::Reverse(end.position));
         ends
@@ -84,7 +89,7 @@ impl Timelines {
 
     /// The last [`crate::Write::PutAdoptedHistory`] before the store was opened; empty without one.
     pub fn adopted_at_opening(&self) -> Vec<u8> {
-        lock(&self.0).adopted_at_opening.clone()
+        lock(&self.state).adopted_at_opening.clone()
     }
 
     pub(crate) fn load(&self, view: &impl RowView) -> Result<(), StoreError> {
@@ -102,7 +107,7 @@ impl Timelines {
         if key == ADOPTED_KEY {
             let (content, sum) = value.split_last_chunk()?;
             let is_whole = crc32c::crc32c(content) == u32::from_be_bytes(*sum);
-            lock(&self.0).adopted_at_opening = is_whole.then(|| content.to_vec())?;
+            lock(&self.state).adopted_at_opening = is_whole.then(|| content.to_vec())?;
         } else {
             let timeline = Timeline::new(decode_u64(key)?);
             let [position] = decode_u64s(value)?;
@@ -114,7 +119,7 @@ impl Timelines {
     /// The change that committing `group` would be. A store's first commit always is one, so that
     /// a stamp can name a store without items too.
     pub(crate) fn next_change(&self, group: &Group<'_>) -> Option<StoreChange> {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         let (timeline, clock) = state.running.as_mut()?;
 
         // A machine that continues from a snapshot of its memory does not start again: it only
@@ -132,9 +137,40 @@ impl Timelines {
         (is_change || next.position == 1).then_some(next)
     }
 
+    /// Runs a commit whose rows become visible as they become durable. Its change can be recorded
+    /// neither before, because it may fail, nor only afterwards, because a reader may be faster.
+    /// So such a reader records it, in [`Timelines::cover`].
+    pub(crate) fn commit_in_one_step(
+        &self,
+        change: Option<StoreChange>,
+        commit: impl FnOnce() -> Result<(), CommitError>,
+    ) -> Result<(), CommitError> {
+        self.under_way.store(change.map(Arc::new));
+        let outcome = commit();
+        if let (Ok(()), Some(change)) = (&outcome, change) {
+            self.committed(change);
+        }
+        self.under_way.store(None);
+        outcome
+    }
+
+    /// Ensures that the last change covers a view that has just been taken.
+    pub(crate) fn cover(&self, view: &impl RowView) -> Result<(), StoreError> {
+        let Some(change) = self.under_way.load().as_deref().copied() else {
+            return Ok(());
+        };
+        let (key, value) = change_row(change);
+        if view.row(Keyspace::History, &key)? == Some(value.as_slice()) {
+            self.committed(change);
+        }
+        Ok(())
+    }
+
+    /// Records a change. A slow reader may repeat this after later changes.
     pub(crate) fn committed(&self, change: StoreChange) {
-        let mut state = lock(&self.0);
-        state.ends.insert(change.timeline, change.position);
+        let mut state = lock(&self.state);
+        let end = state.ends.entry(change.timeline).or_default();
+        *end = change.position.max(*end);
         if change.position > state.last.position {
             state.last = change;
         }

@@ -242,7 +242,10 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// # Errors
     /// [`StoreError::Unreadable`].
     pub fn snapshot(&self) -> Result<JournalledSnapshot<T::View<'_>>, StoreError> {
-        JournalledSnapshot::take(&self.tables, &self.tree, self.deleted_run_rows_min)
+        let snapshot =
+            JournalledSnapshot::take(&self.tables, &self.tree, self.deleted_run_rows_min)?;
+        self.timelines.cover(&snapshot)?;
+        Ok(snapshot)
     }
 
     /// How far the tree is behind. Never waits for the disk.
@@ -365,11 +368,6 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
         let change = self.timelines.next_change(&group);
         rows.push_history(&group, change);
-        let record_change = || {
-            if let Some(change) = change {
-                self.timelines.committed(change);
-            }
-        };
 
         let summary = (!rows.summary().is_empty()).then(|| encode_change(rows.summary()));
         let summary = summary.as_deref().map(|value| RowChange {
@@ -388,7 +386,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
         let rows_bytes = journalled().map(|row| row_bytes(&row)).sum();
         if record::padded_bytes(rows_bytes) as u64 > self.writer().journal.capacity() / 2 {
-            return self.commit_to_tree(&rows).inspect(|()| record_change());
+            let commit = || self.commit_to_tree(&rows);
+            return self.timelines.commit_in_one_step(change, commit);
         }
 
         let mut record = RecordBuilder::with_capacity(rows_bytes).in_format(*format);
@@ -396,7 +395,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let mut writer = self.wait_for_space(rows_bytes)?;
         let record = self.append(&mut writer, record, rows_bytes)?;
         // Before any snapshot has the rows, so that a stamp covers what was read before it.
-        record_change();
+        if let Some(change) = change {
+            self.timelines.committed(change);
+        }
 
         if writer.active.is_empty() {
             writer.active_since = Some(monotonic_now());

@@ -3,22 +3,35 @@
 use crate::recorded::RecordedFile;
 use std::sync::{Arc, Mutex, OnceLock};
 use troupe_base::ids::Partition;
+use troupe_causality::Timeline;
 use troupe_store::journal::JournalHeader;
 use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::rows::RowChange;
 use troupe_store::tree::{SpaceNeed, Tree};
-use troupe_store::{BACKUP_NOTES, CommitError, Epoch, StoreError, Write};
+use troupe_store::{BACKUP_NOTES, CommitError, Epoch, Store, StoreError, Write};
 use troupe_test_kit::model::{Model, commit};
 use troupe_test_kit::store::{MemorySnapshot, MemoryTree};
 
 type Meanwhile = Box<dyn FnOnce(&Interrupted) + Send>;
 type Interrupted = JournalledStore<InterruptedTree, RecordedFile>;
 
-/// A tree that runs a callback before its next view.
+/// A tree that runs a callback before its next view, and reads around each transaction.
 struct InterruptedTree {
     tree: MemoryTree,
     store: Arc<OnceLock<Arc<Interrupted>>>,
     meanwhile: Mutex<Option<Meanwhile>>,
+    /// What a reader would put into its stamp, just before and just after each transaction.
+    stamped: Mutex<Vec<u64>>,
+}
+
+impl InterruptedTree {
+    fn read_and_stamp(&self) {
+        if let Some(store) = self.store.get() {
+            store.snapshot().unwrap();
+            let position = store.timelines().last_change().position;
+            self.stamped.lock().unwrap().push(position);
+        }
+    }
 }
 
 impl Tree for InterruptedTree {
@@ -33,7 +46,10 @@ impl Tree for InterruptedTree {
     }
 
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError> {
-        self.tree.apply(rows)
+        self.read_and_stamp();
+        self.tree.apply(rows)?;
+        self.read_and_stamp();
+        Ok(())
     }
 
     fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
@@ -49,10 +65,7 @@ impl Tree for InterruptedTree {
     }
 }
 
-/// Commits `before` and checkpoints `rows_before` of its rows. Then takes a snapshot that is
-/// interrupted by a commit of `after` and by `steps_meanwhile` checkpoint steps. The snapshot must
-/// contain all of `after` or none of it.
-fn check(rows_before: usize, steps_meanwhile: usize) {
+fn interrupted_store() -> Arc<Interrupted> {
     let header = JournalHeader {
         environment: 7,
         capacity: 64 << 10,
@@ -62,12 +75,30 @@ fn check(rows_before: usize, steps_meanwhile: usize) {
         tree: MemoryTree::new(Epoch(1)),
         store: Arc::clone(&place),
         meanwhile: Mutex::new(None),
+        stamped: Mutex::default(),
     };
     let store = Arc::new(
         JournalledStore::recover(tree, RecordedFile::new(header), header, Durability::Commit)
             .unwrap(),
     );
     place.set(Arc::clone(&store)).ok().unwrap();
+    store
+}
+
+#[test]
+fn a_stamp_covers_a_group_that_bypasses_the_journal_as_soon_as_a_reader_sees_it() {
+    let store = interrupted_store();
+    store.timelines().begin(Timeline::new(7));
+    let large = Model::default().put("p", "s", Some(&vec![1; 40 << 10]));
+    commit(&*store, &[large]);
+    assert_eq!(*store.tree().stamped.lock().unwrap(), [0, 1]);
+}
+
+/// Commits `before` and checkpoints `rows_before` of its rows. Then takes a snapshot that is
+/// interrupted by a commit of `after` and by `steps_meanwhile` checkpoint steps. The snapshot must
+/// contain all of `after` or none of it.
+fn check(rows_before: usize, steps_meanwhile: usize) {
+    let store = interrupted_store();
     let mut model = Model::default();
     let mut group = |value: &[u8]| -> Vec<Write> {
         ["a", "b", "c", "d"]
