@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use troupe_base::change_signal::{ChangeListener, ChangeSignal};
 use troupe_base::clock::LeaseClock;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::cluster_time::cluster_time;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{CONTROL_EXCHANGE_MS, CONTROL_INBOX_MAX, CONTROL_TICK_MS};
@@ -362,7 +362,7 @@ impl ControlActor {
     }
 
     fn run(&mut self, event: Event, context: &mut Context<Self>) {
-        for effect in self.core.step(cluster_now(), event) {
+        for effect in self.core.step(cluster_time(), event) {
             match effect {
                 Effect::Persist {
                     rows,

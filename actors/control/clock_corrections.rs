@@ -19,6 +19,15 @@ pub(super) const UNDATED: u64 = 1 << 63;
 /// later replaces it. Any other is a new occasion, and signs nobody out again.
 const AMENDMENT_MS_MAX: u64 = 24 * 3_600_000;
 
+/// What a revocation stores that cannot wait, and is made while the clocks show `now_ms`.
+pub(super) fn revocation_time(now_ms: u64, is_time_known: bool) -> u64 {
+    if is_time_known {
+        now_ms
+    } else {
+        UNDATED | now_ms
+    }
+}
+
 /// When a revocation was made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RevocationDate {

@@ -27,7 +27,7 @@ use super::work::{Action, AfterPersist, DiskQueue, Job};
 use crate::layout::LayoutParameters;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::mutation;
 use troupe_store::lane::PersistError;
@@ -101,8 +101,8 @@ impl ControlCore {
     }
 
     /// Handles one event and returns the effects to run, in order.
-    pub fn step(&mut self, now: WallMs, event: Event) -> Vec<Effect> {
-        self.clock.set_wall(now);
+    pub fn step(&mut self, now: impl Into<ClusterTime>, event: Event) -> Vec<Effect> {
+        self.clock.set_time(&now.into());
         self.handle(event);
         self.advance();
         let status = self.status.report(

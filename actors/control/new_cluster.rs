@@ -2,6 +2,7 @@
 //! experiment on a copy.
 
 use super::actor::{StartError, write_rows};
+use super::clock_corrections::revocation_time;
 use super::decree::Acceptor;
 use super::merge::{Merge, Stamp};
 use super::rows::{DecreePosition, Row, acceptor_row, is_local, position_row, read_position};
@@ -12,7 +13,7 @@ use crate::layout::{
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_store::lane::LaneHandle;
@@ -51,7 +52,7 @@ impl NewCluster {
         rows: &[Row],
         old: NodeId,
         node: NodeId,
-        now: WallMs,
+        now: ClusterTime,
     ) -> Result<NewCluster, NewClusterError> {
         let state = ControlState::from_rows(rows).map_err(StartError::from)?;
         let position = read_position(rows).map_err(StartError::from)?;
@@ -68,7 +69,7 @@ impl NewCluster {
             .collect();
 
         let stamp = Stamp {
-            time_ms: now.0,
+            time_ms: now.estimate.0,
             node,
         };
         let layout = alone(node, role, current.number + 1, stamp)?;
@@ -89,7 +90,8 @@ impl NewCluster {
             skipped: Default::default(),
             ..state
         };
-        after.merge_with(&after.revoking(None, now.0));
+        let up_to_ms = revocation_time(stamp.time_ms, now.current().is_ok());
+        after.merge_with(&after.revoking(None, up_to_ms));
 
         // An empty value drops a row.
         let mut written = after.to_rows();

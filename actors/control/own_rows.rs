@@ -1,6 +1,7 @@
 //! The rows that a node writes without a decree: the cluster's first secret, its incarnation, and
 //! its progress through layout changes.
 
+use super::clock_corrections::revocation_time;
 use super::durable::DurableState;
 use super::entities::{ClusterSecret, Secrets};
 use super::merge::{Latest, Merge};
@@ -123,7 +124,8 @@ impl OwnRows {
         let is_new_store = current.is_some_and(|current| *current.get() != self.incarnation);
         if is_new_store && durable.layout().holds_any_alone(durable.node()) {
             // The users' revocations in these shards are gone.
-            delta.merge_with(&durable.state().revoking(None, stamp.time_ms));
+            let up_to_ms = revocation_time(stamp.time_ms, clock.is_time_known());
+            delta.merge_with(&durable.state().revoking(None, up_to_ms));
         }
         delta.incarnations.insert(
             durable.node(),

@@ -15,7 +15,7 @@ use super::merge::Stamp;
 use super::state::ControlState;
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::majority_time;
+use troupe_base::cluster_time::{ClusterTime, majority_time};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
     CLOCK_OFF_MS, CLOCK_PULL_MAX_MS, STAMP_AHEAD_MS_MAX, STAMP_CEILING_MS, WALL_MS_MAX,
@@ -28,6 +28,7 @@ pub(super) struct HybridClock {
     node: NodeId,
     /// The node's wall clock at the current step.
     wall: WallMs,
+    is_time_known: bool,
     /// The time of the newest stamp that was made or seen.
     clock_ms: u64,
     /// The time in the last proposal's ballot. Unlike `clock_ms`, it never steps back while the
@@ -43,14 +44,21 @@ impl HybridClock {
         HybridClock {
             node,
             wall: WallMs(0),
+            is_time_known: false,
             clock_ms: newest_ms,
             attempt_ms: newest_ms,
             peer_clocks_ms: BTreeMap::new(),
         }
     }
 
-    pub(super) fn set_wall(&mut self, now: WallMs) {
-        self.wall = now;
+    pub(super) fn set_time(&mut self, now: &ClusterTime) {
+        self.wall = now.estimate;
+        self.is_time_known = now.current().is_ok();
+    }
+
+    /// If not, the stamps of this step may be far too early.
+    pub(super) fn is_time_known(&self) -> bool {
+        self.is_time_known
     }
 
     pub(super) fn wall(&self) -> WallMs {

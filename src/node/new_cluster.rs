@@ -13,11 +13,11 @@ use super::lane::Lane;
 use super::{NodeError, known_peers, reverted};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
-use troupe_base::clock::wall_now;
 use troupe_base::ids::NodeId;
 use troupe_base::whole_file::sync_dir;
 use troupe_config::Config;
 use troupe_control::NewCluster;
+use troupe_engine::last_time;
 use troupe_gateway::watchdog::Beats;
 use troupe_integrity::store_identity;
 use troupe_store::Snapshot;
@@ -45,9 +45,10 @@ impl NewClusterPlan {
         let lane = Lane::open(&dir, &config.store, &Beats::default(), || Box::new(|_| {}))?;
         let new_key = identity::read_or_create_as(&dir, NEW_KEY_FILE)?;
 
+        let now = last_time::resumed_clock(&dir).now();
         let plan = || {
             let rows = lane.store.snapshot()?.control()?;
-            Ok(NewCluster::of(&rows, old.node, new_key.node, wall_now())?)
+            Ok(NewCluster::of(&rows, old.node, new_key.node, now)?)
         };
         match plan() {
             Ok(cluster) => Ok(NewClusterPlan {

@@ -6,7 +6,7 @@ use troupe_control::ControlError;
 use troupe_engine::Engine;
 
 /// Records a correction whenever the time has gone far back, also during a stop, and when the
-/// clocks are set after a restore. Never returns.
+/// clocks are set after a restore or a loss. Never returns.
 pub(super) async fn watch(engine: Engine) {
     loop {
         if let Some(now) = engine.shards.time().set_back_to()
@@ -26,7 +26,7 @@ pub(super) async fn watch(engine: Engine) {
             && engine.control.snapshot().awaits_clock_correction(now)
             && let Err(error) = engine.record_clock_correction(now).await
         {
-            log::debug!("the revocations of a restore are not dated yet: {error}");
+            log::debug!("the revocations of a restore or loss are not dated yet: {error}");
         }
         job::next_second().await;
     }

@@ -647,3 +647,31 @@ fn a_restore_with_a_clock_that_is_behind_revives_no_credentials() {
     let alarms = new.cluster.try_command(0, &["alarms"]).text();
     assert!(!alarms.contains("revoked_ahead"), "{alarms}");
 }
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn giving_up_data_with_a_clock_that_is_behind_revives_no_credentials() {
+    // Commands run by the machine's clock. For them to be behind, the right time is ahead of it.
+    let mut clocked = Clocked::start(1);
+    clocked.restart(0, "+5m");
+    clocked.trust(0);
+    let minutes_ahead = |minutes: u64| now_ms() + minutes * 60_000;
+    let issued_during_the_stop = minutes_ahead(9);
+
+    clocked.restart(0, "+0");
+    let skip = json!({"version": 1, "allowMissingData": true});
+    let admin = clocked.cluster.admin(0);
+    admin
+        .post("/v2/ClusterLayoutSkipDeadNodes", &[], &skip)
+        .expect(503);
+
+    clocked.cluster.stop(0);
+    crate::new_cluster::revive(&mut clocked.cluster, 0);
+    clocked.start_with(0, "+10m");
+    let cluster = &clocked.cluster;
+    cluster.wait_until_served(0);
+    wait_for_status("new credentials work", 404, || {
+        read_as_user(cluster, 0, minutes_ahead(10))
+    });
+    read_as_user(cluster, 0, issued_during_the_stop).expect(403);
+}

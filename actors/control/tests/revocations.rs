@@ -4,6 +4,7 @@ use super::*;
 use crate::ClockCorrections;
 use crate::layout::Incarnation;
 use std::num::NonZeroU64;
+use troupe_base::cluster_time::{ClusterTime, TimeUnknown};
 
 const OTHER_KEY: KeyId = KeyId::from_random([0x12; 12]);
 
@@ -141,8 +142,7 @@ fn skipping_dead_nodes_revokes_all_credentials_only_if_it_may_miss_data() {
     }
 }
 
-#[test]
-fn a_new_store_of_a_sole_replica_revokes_all_credentials() {
+fn on_a_new_store(now: ClusterTime) -> Plane {
     let mut plane = with_two_keys().restarted();
     assert_eq!(revoked(&plane), [None; 2]);
     plane.core =
@@ -152,17 +152,47 @@ fn a_new_store_of_a_sole_replica_revokes_all_credentials() {
         incarnation: Incarnation(2),
         has_peers: false,
     };
-    let effects = plane.core.step(plane.now, start);
+    let effects = plane.core.step(now, start);
     plane.drain(effects);
-    assert!(revoked(&plane)[0] >= Some(plane.now.0));
+    plane
+}
+
+#[test]
+fn a_new_store_of_a_sole_replica_revokes_all_credentials() {
+    let plane = on_a_new_store(NOW.into());
+    assert!(revoked(&plane)[0] >= Some(NOW.0));
+    assert!(
+        !plane
+            .snapshot
+            .awaits_clock_correction(WallMs(NOW.0 + 86_400_000))
+    );
+}
+
+#[test]
+fn a_new_store_without_a_clock_revokes_all_credentials_up_to_when_that_is_set() {
+    let mut plane = on_a_new_store(ClusterTime {
+        latest: Err(TimeUnknown),
+        ..NOW.into()
+    });
+
+    plane.now.0 += 86_400_000;
+    let now_ms = plane.now.0;
+    assert!(plane.snapshot.awaits_clock_correction(plane.now));
+    plane
+        .run(Command::RecordClockCorrection { known: 0, now_ms })
+        .unwrap();
+    assert_eq!(revoked(&plane), [Some(now_ms); 2]);
 }
 
 #[test]
 fn a_new_cluster_of_one_survivor_revokes_all_credentials() {
     let rows = listed(&with_two_keys().rows);
-    let state =
-        ControlState::from_rows(&NewCluster::of(&rows, NODE, NODE, WallMs(77)).unwrap().rows)
-            .unwrap();
+    let state = ControlState::from_rows(
+        &NewCluster::of(&rows, NODE, NODE, WallMs(77).into())
+            .unwrap()
+            .rows,
+    )
+    .unwrap();
     assert_eq!(state.revoked_up_to_ms, [(None, [(0, 77)].into())].into());
 }
 

@@ -12,6 +12,7 @@ use crate::model::{
 };
 use crate::{Admin, search};
 use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
@@ -166,6 +167,11 @@ async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
 
     let version = asked.version;
     let may_miss_data = asked.allow_missing_data;
+    if may_miss_data {
+        // That revokes all temporary credentials, which needs a date.
+        cluster_time().current()?;
+    }
+
     let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     call.audit.note("skipped", &ids);
     call.change(
