@@ -180,6 +180,9 @@ fn followers_are_told_of_a_loss_that_an_operator_accepts_and_of_a_new_cluster() 
         .into_iter()
         .for_each(|at| _ = cluster.command(at, &["repair", "lost-data", "--yes"]));
     (0..3).for_each(|at| cluster.wait_until_served(at));
+    // The next round stops node 0, so the other two must be a quorum in every shard.
+    cluster.wait_until_all_are_linked();
+    (0..3).for_each(|at| crate::faults::wait_until_whole(&cluster, at));
     check_lost(followers, &cluster.client(0));
 
     let followers = see_what_node_0_misses(&mut cluster, 2);
