@@ -1,15 +1,21 @@
 //! Nodes that are restarted one after the other under load, and a client that knows all of them.
 
 use futures_util::TryStreamExt;
+use futures_util::future::try_join_all;
 use k2v_client::{Bucket, Error, K2vClient};
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Barrier;
-use troupe_harness::{BUCKET, Config, Credentials, Home, KEY, Node, PROVISIONED, free_address};
+use troupe_harness::{
+    BUCKET, Config, Credentials, Home, KEY, Node, PROVISIONED, free_address, wait_until,
+};
 
 const WRITERS: usize = 16;
+
+/// How many further writes begin while a node stops. The client has no connections for them.
+const BURST: usize = 64;
 
 /// A single node with the same key as the others. They form no cluster, so each keeps only its own
 /// writes.
@@ -49,6 +55,25 @@ async fn write_until(
     Ok(acknowledged)
 }
 
+/// Writes once the node at `stopping` refuses new connections, but still serves on those that it
+/// has. Returns the keys.
+async fn write_burst(bucket: &Bucket, stopping: SocketAddr, round: usize) -> Vec<String> {
+    wait_until(
+        "the node refuses new connections",
+        || match TcpStream::connect(stopping) {
+            Ok(_) => Err("it accepts them".to_owned()),
+            Err(_) => Ok(()),
+        },
+    );
+
+    let keys: Vec<_> = (0..BURST).map(|n| format!("burst-{round}-{n}")).collect();
+    let writes = keys
+        .iter()
+        .map(|sk| bucket.insert_item("pk", sk, "x", None));
+    try_join_all(writes).await.expect("no call fails");
+    keys
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run `.ci/run`"]
 async fn a_rolling_restart_fails_no_call_and_repeats_no_write() {
@@ -67,15 +92,16 @@ async fn a_rolling_restart_fails_no_call_and_repeats_no_write() {
     };
     let writers: Vec<_> = (0..WRITERS).map(spawn).collect();
     at_work.wait().await;
-    for index in [0, 1, 0, 1] {
-        let node = nodes.remove(index);
-        let node = tokio::task::spawn_blocking(move || start(node.stop(), addrs[index]))
-            .await
-            .unwrap();
-        nodes.insert(index, node);
-    }
-    is_over.store(true, Ordering::Relaxed);
+
     let mut acknowledged = BTreeSet::new();
+    for (round, index) in [0, 1, 0, 1].into_iter().enumerate() {
+        let node = nodes.remove(index);
+        let stopped = tokio::task::spawn_blocking(move || node.stop());
+        acknowledged.extend(write_burst(&all, addrs[index], round).await);
+        nodes.insert(index, start(stopped.await.unwrap(), addrs[index]));
+    }
+
+    is_over.store(true, Ordering::Relaxed);
     for writer in writers {
         acknowledged.extend(writer.await.unwrap().expect("no call fails"));
     }

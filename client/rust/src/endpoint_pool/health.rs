@@ -3,6 +3,9 @@
 //! Calls go to the nearest endpoint if it is healthy, and otherwise to the first healthy one. An
 //! endpoint that has failed is down until it responds, or until the next *survey* has found the
 //! nearest one that does.
+//!
+//! A node that stops accepts no new requests, but still answers those that it has. Such an answer
+//! does not make it healthy again, or else a call could spend all its attempts at a closed port.
 
 use crate::limits::{SURVEY_PAUSE_BASE, SURVEY_PAUSE_MAX};
 use std::time::Instant;
@@ -25,6 +28,8 @@ struct EndpointHealth {
     /// The number of the last attempt that it was chosen for.
     last_attempt: u64,
     last_answer: Option<Instant>,
+    /// When it was last found to accept no requests.
+    closed_at: Option<Instant>,
 }
 
 impl Health {
@@ -48,12 +53,15 @@ impl Health {
         chosen
     }
 
-    /// The others may be back too. They get no calls while the nearest one responds.
+    /// Records the winner of a survey, whose own health is what its probe has left. The others may
+    /// be back too. They get no calls while the nearest one responds.
     pub(super) fn set_nearest(&mut self, index: usize) {
         self.nearest = index;
-        self.endpoints
-            .iter_mut()
-            .for_each(|endpoint| endpoint.is_down = false);
+        for (other, endpoint) in self.endpoints.iter_mut().enumerate() {
+            if other != index {
+                endpoint.is_down = false;
+            }
+        }
     }
 
     /// The first survey is due a pause after the first call, so a short-lived client makes none.
@@ -82,6 +90,12 @@ impl Health {
         !self.endpoints[index].is_down
     }
 
+    /// When an endpoint that is down was last found closed.
+    pub(super) fn closed_at(&self, index: usize) -> Option<Instant> {
+        let endpoint = &self.endpoints[index];
+        endpoint.closed_at.filter(|_| endpoint.is_down)
+    }
+
     /// Whether any endpoint is not known to be down.
     pub(super) fn is_any_healthy(&self) -> bool {
         self.endpoints.iter().any(|endpoint| !endpoint.is_down)
@@ -97,10 +111,22 @@ impl Health {
         self.endpoints[index].last_answer = Some(now);
     }
 
-    /// Records that the endpoint responded, with success or a refusal.
-    pub(super) fn answered(&mut self, index: usize, now: Instant) {
+    /// Records that the endpoint responded, with success or a refusal, to a call that was sent at
+    /// `since`.
+    pub(super) fn answered(&mut self, index: usize, since: Instant, now: Instant) {
         self.record_activity(index, now);
-        self.endpoints[index].is_down = false;
+
+        let endpoint = &mut self.endpoints[index];
+        let has_closed_since = endpoint.closed_at.is_some_and(|closed| closed >= since);
+        if !has_closed_since {
+            endpoint.is_down = false;
+        }
+    }
+
+    /// Records that the endpoint accepted no connection, or closed one without reading its request.
+    pub(super) fn closed(&mut self, index: usize, now: Instant) {
+        self.endpoints[index].closed_at = Some(now);
+        self.failed(index);
     }
 
     /// Records the timeout of a call that was sent at `since`. If the endpoint has responded to
@@ -111,8 +137,8 @@ impl Health {
         }
     }
 
-    /// Records that the endpoint was unreachable, did not respond or could not serve. If calls went
-    /// to it, surveys become frequent again.
+    /// Records that the endpoint did not respond or could not serve. If calls went to it, surveys
+    /// become frequent again.
     pub(super) fn failed(&mut self, index: usize) {
         if index == self.nearest {
             self.surveys = 0;
@@ -155,11 +181,28 @@ mod tests {
         let mut health = Health::new(2);
         let [sent, answered, later] =
             [0, 1, 2].map(|seconds| Instant::now() + SURVEY_PAUSE_BASE * seconds);
-        health.answered(0, answered);
+        health.answered(0, sent, answered);
         health.timed_out(0, sent);
         assert_eq!(health.choose(), 0);
         health.timed_out(0, later);
         assert_eq!(health.choose(), 1);
+    }
+
+    #[test]
+    fn a_closed_endpoint_is_down_until_it_answers_a_later_call() {
+        let mut health = Health::new(2);
+        let [before, closed, after] =
+            [0, 1, 2].map(|seconds| Instant::now() + SURVEY_PAUSE_BASE * seconds);
+        health.closed(0, closed);
+        health.answered(0, before, after);
+        assert_eq!(health.choose(), 1);
+
+        // That answer may have won a survey.
+        health.set_nearest(0);
+        assert_eq!(health.choose(), 1);
+
+        health.answered(0, after, after);
+        assert_eq!(health.choose(), 0);
     }
 
     #[test]
@@ -169,7 +212,7 @@ mod tests {
             assert_eq!(health.choose(), index);
             health.failed(index);
         }
-        health.answered(2, Instant::now());
+        health.answered(2, Instant::now(), Instant::now());
         assert_eq!(health.choose(), 2);
     }
 }

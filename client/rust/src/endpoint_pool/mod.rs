@@ -7,7 +7,7 @@ use crate::limits;
 use crate::setting::cleaned;
 use health::Health;
 use http::uri::Scheme;
-use http::{HeaderValue, Uri};
+use http::{HeaderValue, StatusCode, Uri};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -69,7 +69,8 @@ impl EndpointPool {
         }
     }
 
-    /// All endpoints: `first`, the preferred one, the other healthy ones, and the rest.
+    /// All endpoints: `first`, the preferred one, the other healthy ones, and the rest. The one
+    /// that has just closed comes last, because it may still answer on an old connection.
     pub(crate) fn probing_order(&self, first: Option<usize>) -> Vec<usize> {
         let health = self.health();
         let mut indices: Vec<_> = (0..self.all.len()).collect();
@@ -77,6 +78,7 @@ impl EndpointPool {
             (
                 Some(index) != first,
                 !health.is_healthy(index),
+                health.closed_at(index),
                 index != health.nearest,
             )
         });
@@ -113,7 +115,8 @@ impl EndpointPool {
 
     /// Records that the endpoint responded, with success or a refusal.
     pub(crate) fn answered(&self, chosen: &ChosenEndpoint<'_>) {
-        self.health().answered(chosen.index, Instant::now());
+        self.health()
+            .answered(chosen.index, chosen.since, Instant::now());
     }
 
     /// Records a failure that is attributable to the endpoint.
@@ -121,6 +124,11 @@ impl EndpointPool {
         let mut health = self.health();
         match error {
             Error::Timeout { .. } => health.timed_out(chosen.index, chosen.since),
+            Error::Connect { .. } => health.closed(chosen.index, Instant::now()),
+            // A node that stops ends its idle connections with this status.
+            Error::Unavailable(remote) if remote.status == StatusCode::REQUEST_TIMEOUT => {
+                health.closed(chosen.index, Instant::now());
+            }
             _ => health.failed(chosen.index),
         }
     }
@@ -197,6 +205,42 @@ impl Endpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::RemoteError;
+
+    #[test]
+    fn an_earlier_answer_brings_calls_back_to_a_busy_node_but_not_to_one_that_stops() {
+        let unavailable = |status| {
+            Error::from(RemoteError {
+                status,
+                ..RemoteError::default()
+            })
+        };
+        let refused = Error::Connect {
+            endpoint: "http://a:1".to_owned(),
+            source: "connection refused".into(),
+        };
+
+        for (error, next) in [
+            (unavailable(StatusCode::SERVICE_UNAVAILABLE), 0),
+            (unavailable(StatusCode::REQUEST_TIMEOUT), 1),
+            (refused, 1),
+        ] {
+            let endpoints = EndpointPool::parse("http://a:1,http://b:2").unwrap();
+            let earlier = endpoints.choose();
+            endpoints.failed(&endpoints.choose(), &error);
+            endpoints.answered(&earlier);
+            assert_eq!(endpoints.choose().index, next, "{error}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_was_down_earlier_is_probed_before_the_one_that_stops_now() {
+        let endpoints = EndpointPool::parse("http://a:1,http://b:2").unwrap();
+        let earlier = Instant::now();
+        endpoints.health().closed(1, earlier);
+        endpoints.health().closed(0, earlier + limits::SILENCE_MAX);
+        assert_eq!(endpoints.probing_order(None), [1, 0]);
+    }
 
     #[test]
     fn a_list_has_commas_between_urls() {
