@@ -14,7 +14,7 @@ export function prepare(step, records) {
   const { state } = step
   const { receiptEtag, position } = state
   state.batches++
-  state.batch = { id: randomName().slice(0, 16), time: Date.now(), receiptEtag }
+  state.batch = { id: randomName().slice(0, 16), receiptEtag }
   position.beforeBatch = position.cursor
   step.saveWrites(state.batch, writes)
   return writes
@@ -59,8 +59,9 @@ export async function abandon(step, batch, { mayBeApplied = false } = {}) {
 
 /**
  * Ends the unsettled batch by the receipt, as read after the fence. Returns the unapplied writes.
+ * `now` is the nodes' time, by which requests expire. The device's clock may be set at any moment.
  */
-export async function settle(step, batch, receipt, stamp) {
+export async function settle(step, batch, receipt, stamp, now) {
   if (receiptOf(receipt).batch === batch.id) {
     await confirm(step, batch, stamp)
     return []
@@ -69,18 +70,18 @@ export async function settle(step, batch, receipt, stamp) {
   const wasRemoved = !receipt.exists && batch.receiptEtag !== ABSENT
   const writes = await abandon(step, batch, { mayBeApplied: wasRemoved })
   if (etagOf(receipt) === batch.receiptEtag) {
-    step.state.doubtful.push(batch)
+    step.state.doubtful.push({ ...batch, doubtfulUntil: now.getTime() + BATCH_LIFE_MS })
     step.saveWrites(batch, writes)
   }
   return writes
 }
 
 /** Ends the doubts that the receipt decides. Returns whether one of these batches was applied. */
-export async function reviewDoubtful(step, receipt, stamp) {
+export async function reviewDoubtful(step, receipt, stamp, now) {
   const applied = receiptOf(receipt).batch
   const { doubtful } = step.state
   for (const batch of doubtful) {
-    const isVoid = etagOf(receipt) !== batch.receiptEtag || Date.now() > batch.time + BATCH_LIFE_MS
+    const isVoid = etagOf(receipt) !== batch.receiptEtag || now.getTime() > batch.doubtfulUntil
     if (batch.id === applied) await confirm(step, batch, stamp)
     else if (isVoid) await remove(step, batch)
   }

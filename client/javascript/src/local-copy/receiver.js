@@ -122,7 +122,8 @@ export class Receiver {
     const { receipt, stamp } = await this.#readReceipt(signal)
     await this.#session.write(async (step) => {
       signal.throwIfAborted()
-      if (await batches.reviewDoubtful(step, receipt, stamp)) this.restart()
+      const now = this.#session.caller.now()
+      if (await batches.reviewDoubtful(step, receipt, stamp, now)) this.restart()
     })
   }
 

@@ -200,7 +200,7 @@ export class Sender {
     await this.#session.write(async (step) => {
       this.#rewind(step)
       if (await batches.noticeRestore(step, receipt, stamp)) return
-      const lost = await batches.settle(step, batch, receipt, stamp)
+      const lost = await batches.settle(step, batch, receipt, stamp, this.#session.caller.now())
       const records = await step.records(keysOf(lost))
       if (lost.length > 1) this.#planner.split(records)
       else if (hasBrokenOffAlone && records[0]?.isLarge) {

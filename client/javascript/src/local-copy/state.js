@@ -28,11 +28,14 @@ export function newState(partitionKey, revision) {
     receiptEtag: ABSENT,
     batches: 0,
     /**
-     * The unsettled batch: its `id` and `time`, and the `receiptEtag` of that time. It
+     * The unsettled batch: its `id`, and the `receiptEtag` when it was prepared. It
      * `hasSkipped` once the receiver has left out an event for its sake.
      */
     batch: undefined,
-    /** Batches that have not been applied, but still can be: the store has refused their fence. */
+    /**
+     * Batches that have not been applied, but still can be: the store has refused their fence. Each
+     * is `doubtfulUntil` its last copy has expired, in Unix milliseconds by the nodes' time.
+     */
     doubtful: [],
 
     lastEdit: 0,

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
-from functools import partial
+from functools import lru_cache, partial
 from typing import TypeVar
 from urllib.parse import urlsplit
 
@@ -265,7 +265,6 @@ class Caller:
         self._clock_offset = 0.0
         # Kept apart, so that the `Date` of a proxy with a wrong clock spoils no signature.
         self._date_offset = 0.0
-        self._last_date = ""
         self._last_signer: Signer | None = None
 
     def now(self) -> int:
@@ -493,10 +492,9 @@ class Caller:
     def _note_node(self, headers: Mapping[str, str]) -> None:
         """Learns from an answer that is known to be a node's."""
         self._knows_cluster = True
-        if (date := headers.get("date")) and date != self._last_date:
-            self._last_date = date
+        if date := headers.get("date"):
             try:
-                offset = parsedate_to_datetime(date).timestamp() - time.time()
+                offset = _parse_date(date) - time.time()
             except (ValueError, OverflowError) as error:
                 reraise_if_from_handler(error)
             else:
@@ -611,3 +609,9 @@ def _classify(call: Call, answer: Answer) -> K2VError:
     if status in (401, 403):
         return Denied(message, code=code, status=status)
     return InvalidRequest(message, code=code, status=status)
+
+
+@lru_cache(maxsize=1)
+def _parse_date(header: str) -> float:
+    """Unix seconds. Parsing is slow, and all answers of one second have the same `Date`."""
+    return parsedate_to_datetime(header).timestamp()

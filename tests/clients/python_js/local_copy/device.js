@@ -47,6 +47,11 @@ const application = {
     openMergeGate()
   },
 
+  setClockAhead(seconds) {
+    const rightTime = Date.now
+    Date.now = () => rightTime() + seconds * 1000
+  },
+
   async edit(key, added, share) {
     let removed
     await copy.update(key, (item) => {

@@ -50,6 +50,10 @@ class Application:
         self.merge_seconds = seconds_each
         self.merge_gate.set()
 
+    def setClockAhead(self, seconds):
+        right_time = time.time
+        time.time = lambda: right_time() + seconds
+
     def close(self):
         self.copy.close()
 

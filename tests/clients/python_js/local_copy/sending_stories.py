@@ -180,8 +180,13 @@ def a_late_batch_that_could_not_be_fenced_counts_once(user: User, kind) -> None:
     device.sync()
     assert device.call("status")["refused"] == {"count": "AccessDenied"}
 
+    # By the device's clock, the batch has now expired. An event makes the device think about that.
+    device.call("setClockAhead", 2000)
+    user.partition.set("tea", "wanted")
+    await_entry(device, "tea", "wanted")
+
     device.link.release()
-    assert device.sync() == user.items() == {"count": ["1"]}
+    assert device.sync() == user.items() == {"count": ["1"], "tea": ["wanted"]}
     assert device.call("status")["unsent"] == 0
 
 

@@ -1,7 +1,6 @@
 """The life of a batch in the file: prepared, then confirmed, abandoned, or doubtful for a while."""
 
 import os
-import time
 from collections.abc import Collection
 from dataclasses import replace
 
@@ -23,7 +22,7 @@ def prepare(step: Step, records: list[Record]) -> tuple[Batch, list[ItemWrite]]:
         step.store(record, replace(record, is_sent=True, maybe_sent=[]))
 
     state.batches += 1
-    state.batch = Batch(os.urandom(8).hex(), time.time(), state.receipt_etag)
+    state.batch = Batch(os.urandom(8).hex(), state.receipt_etag)
     state.position.before_batch = state.position.cursor
     step.save_writes(state.batch, writes)
     return state.batch, writes
@@ -59,8 +58,11 @@ def abandon(step: Step, batch: Batch, *, may_be_applied: bool = False) -> list[I
     return writes
 
 
-def settle(step: Step, batch: Batch, receipt: Item, stamp: str) -> list[ItemWrite]:
-    """Ends the unsettled batch by the receipt, as read after the fence. Returns the writes that were not applied."""
+def settle(step: Step, batch: Batch, receipt: Item, stamp: str, now: float) -> list[ItemWrite]:
+    """Ends the unsettled batch by the receipt, as read after the fence. Returns the writes that were not applied.
+
+    `now` is the nodes' time, by which requests expire. The device's clock may be set at any moment.
+    """
     if Receipt.of(receipt).batch == batch.id:
         confirm(step, batch, stamp)
         return []
@@ -68,19 +70,19 @@ def settle(step: Step, batch: Batch, receipt: Item, stamp: str) -> list[ItemWrit
     was_removed = not receipt and batch.receipt_etag != ABSENT
     writes = abandon(step, batch, may_be_applied=was_removed)
     if etag_of(receipt) == batch.receipt_etag:
-        step.state.doubtful.append(batch)
+        step.state.doubtful.append(replace(batch, doubtful_until=now + limits.COPY_BATCH_LIFE))
         step.save_writes(batch, writes)
     return writes
 
 
-def review_doubtful(step: Step, receipt: Item, stamp: str) -> bool:
+def review_doubtful(step: Step, receipt: Item, stamp: str, now: float) -> bool:
     """Ends the doubts that the receipt decides. Returns whether one of these batches has been applied."""
     applied = Receipt.of(receipt).batch
     doubtful = list(step.state.doubtful)
     for batch in doubtful:
         if batch.id == applied:
             confirm(step, batch, stamp)
-        elif etag_of(receipt) != batch.receipt_etag or time.time() > batch.time + limits.COPY_BATCH_LIFE:
+        elif etag_of(receipt) != batch.receipt_etag or now > batch.doubtful_until:
             _remove(step, batch)
     return any(batch.id == applied for batch in doubtful)
 

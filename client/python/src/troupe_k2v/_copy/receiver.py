@@ -159,7 +159,7 @@ class Receiver:
             return False
         receipt, stamp = await remote.read_receipt(self._partition, self._disk.state.receipt)
         with self._disk.step() as step:
-            return batches.review_doubtful(step, receipt, stamp)
+            return batches.review_doubtful(step, receipt, stamp, self._partition._caller.node_time())
 
     async def _ask_total(self) -> None:
         progress = self._disk.state.progress

@@ -190,7 +190,7 @@ class Sender:
         with self._ending() as step:
             if batches.notice_restore(step, receipt, stamp):
                 return
-            lost = batches.settle(step, batch, receipt, stamp)
+            lost = batches.settle(step, batch, receipt, stamp, self._partition._caller.node_time())
             records = [step.record(write.key) for write in lost]
             if has_broken_off_alone and len(lost) == 1 and is_large(records[0]):
                 self._count_broken_upload(step, lost[0])

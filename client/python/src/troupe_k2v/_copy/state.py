@@ -16,9 +16,10 @@ class Batch:
     """A batch whose outcome is not known. Its writes are in a table of their own."""
 
     id: str
-    time: float
     receipt_etag: str
     """It applies only while the receipt has this ETag."""
+    doubtful_until: float = 0
+    """If it could not be fenced: when its last copy has expired, in Unix seconds by the nodes' time."""
 
 
 @dataclass(frozen=True)
