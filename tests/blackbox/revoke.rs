@@ -73,7 +73,7 @@ fn only_the_key_revokes_and_a_backend_whose_clock_is_ahead_spares_nobody() {
     reader.revoke(&json!({ "prefix": ANN })).expect(204);
     check_error(&ann(ahead).get(OWN, "sk"), 403, "RevokedToken");
     ann(ahead + 1).get(OWN, "sk").expect(200);
-    check_error(&ann(now_ms() * 1000).get(OWN, "sk"), 400, "InvalidToken");
+    check_error(&ann(now_ms() * 1000).get(OWN, "sk"), 403, "ExpiredToken");
 }
 
 #[test]

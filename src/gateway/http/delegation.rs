@@ -73,10 +73,6 @@ pub enum PolicyError {
     )]
     Scope,
     #[error(
-        "\"issued\" in the session token is far ahead of the node's clock: it counts Unix milliseconds"
-    )]
-    IssuedAhead,
-    #[error(
         "\"storedBytes\" would reveal how much the prefix holds, which the access key may not read: let the key read it, or \
          limit the key instead"
     )]

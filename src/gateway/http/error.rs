@@ -50,6 +50,13 @@ pub enum ApiError {
     Policy(#[from] PolicyError),
     #[error("the temporary credentials have expired: get new ones")]
     ExpiredToken,
+    /// It has the code of expired credentials, so that clients renew theirs after a correction of
+    /// the clocks.
+    #[error(
+        "the temporary credentials are dated in the future: get new ones. If those are refused too, \
+         check their issuer's clock, and that \"issued\" counts Unix milliseconds"
+    )]
+    IssuedAhead,
     #[error(
         "the temporary credentials were revoked: get new ones, whose policy has a later \"issued\""
     )]
@@ -273,7 +280,7 @@ impl ApiError {
             | E::CorsForbidden
             | E::MayNotRevoke => (StatusCode::FORBIDDEN, "AccessDenied"),
             E::Policy(_) => (StatusCode::BAD_REQUEST, "InvalidToken"),
-            E::ExpiredToken => (StatusCode::FORBIDDEN, "ExpiredToken"),
+            E::ExpiredToken | E::IssuedAhead => (StatusCode::FORBIDDEN, "ExpiredToken"),
             E::RevokedToken => (StatusCode::FORBIDDEN, "RevokedToken"),
             E::SlowDown(_) => (StatusCode::TOO_MANY_REQUESTS, "SlowDown"),
             E::NoSuchBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),

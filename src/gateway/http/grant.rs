@@ -173,7 +173,7 @@ impl Requester {
         }
         match &self.policy {
             Some(policy) if policy.is_expired(now) => Err(ApiError::ExpiredToken),
-            Some(policy) if policy.is_issued_ahead(now) => Err(PolicyError::IssuedAhead.into()),
+            Some(policy) if policy.is_issued_ahead(now) => Err(ApiError::IssuedAhead),
             Some(policy) if self.is_revoked(control, key, policy, now)? => {
                 Err(ApiError::RevokedToken)
             }

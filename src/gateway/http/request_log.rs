@@ -325,7 +325,7 @@ pub(super) fn reason(error: &ApiError, key: Option<&AccessKey>) -> &'static str 
         ApiError::Mismatch(Mismatch::PathEncodedOnce) => "path_encoded_once",
         ApiError::Mismatch(Mismatch::EmptyBody) => "empty_body_signed",
         ApiError::Mismatch(Mismatch::StraySessionToken) => "stray_session_token",
-        ApiError::ExpiredToken => "expired_token",
+        ApiError::ExpiredToken | ApiError::IssuedAhead => "expired_token",
         ApiError::RevokedToken => "revoked_token",
         ApiError::MayNotRevoke => "may_not_revoke",
         ApiError::OutsidePrefix { .. } => "outside_prefix",

@@ -305,7 +305,7 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
              docs/how-to/proxy.md has recipes for other proxies."
         }
         (Error::AccessDenied(remote), _) if remote.code == "ExpiredToken" => {
-            "The temporary credentials have expired: get new ones, or unset AWS_SESSION_TOKEN and use an access key."
+            "The temporary credentials have expired, or are dated in the future: get new ones, or unset AWS_SESSION_TOKEN and use an access key."
         }
         (Error::AccessDenied(remote), _) if remote.code == "RevokedToken" => REVOKED,
         (Error::SlowDown(_), _) => SLOW_DOWN,
