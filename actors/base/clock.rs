@@ -92,6 +92,11 @@ impl LeaseClock {
         self.read().1.slept_ms
     }
 
+    /// The uptime at which the last suspension was noticed; zero without one.
+    pub fn woke_ms(&self) -> u64 {
+        self.read().1.woke_ms
+    }
+
     /// The uptime that a permission which was given at the uptime `since_ms` must assume.
     pub fn latest_uptime_ms(&self, since_ms: u64) -> u64 {
         let (

@@ -21,7 +21,9 @@ use troupe_base::clock::LeaseClock;
 use troupe_base::cluster_time::cluster_time;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
-use troupe_base::limits::{CONTROL_EXCHANGE_MS, CONTROL_INBOX_MAX, CONTROL_TICK_MS};
+use troupe_base::limits::{
+    CONTROL_EXCHANGE_MS, CONTROL_INBOX_MAX, CONTROL_TICK_MS, CONTROL_WAKING_MS,
+};
 use troupe_store::Write;
 use troupe_store::lane::{LaneHandle, Owner, PersistError};
 use troupe_transport::{PeerService, Peers, Refusal, Subsystem};
@@ -70,6 +72,25 @@ struct PublishedState {
     status: ArcSwap<ControlStatus>,
     linked: ArcSwap<BTreeSet<NodeId>>,
     clock: LeaseClock,
+}
+
+impl PublishedState {
+    fn is_current(&self) -> bool {
+        let readiness = self.status.load().readiness;
+        let agreed_ms = if let Readiness::AgreedAt(at_ms) = readiness {
+            at_ms
+        } else {
+            0
+        };
+        readiness.serves(self.clock.latest_uptime_ms(agreed_ms))
+    }
+
+    fn is_waking(&self) -> bool {
+        let uptime_ms = self.clock.uptime_ms();
+        let is_current_without_sleep = self.status.load().readiness.serves(uptime_ms);
+        let has_just_leapt = uptime_ms < self.clock.woke_ms() + CONTROL_WAKING_MS;
+        is_current_without_sleep && has_just_leapt && !self.is_current()
+    }
 }
 
 /// A callback that receives the id and the active format version of the cluster, before each
@@ -188,13 +209,22 @@ impl Control {
 
     /// Whether this node has joined the cluster and recently agreed with enough voters.
     pub fn is_current(&self) -> bool {
-        let readiness = self.shared.status.load().readiness;
-        let agreed_ms = if let Readiness::AgreedAt(at_ms) = readiness {
-            at_ms
-        } else {
-            0
-        };
-        readiness.serves(self.shared.clock.latest_uptime_ms(agreed_ms))
+        self.shared.is_current()
+    }
+
+    /// Whether this node would be current, had its clock not just leapt ahead. It cannot tell a
+    /// correction from a sleep during which a key was deleted, so it is asking its peers.
+    pub fn is_waking(&self) -> bool {
+        self.shared.is_waking()
+    }
+
+    /// Waits while the node [is waking](Control::is_waking) and so cannot serve, for at most
+    /// [`CONTROL_WAKING_MS`] after the leap.
+    pub async fn until_awake(&self) {
+        while !self.serves() && self.is_waking() {
+            // Boxed, so that the future of every request stays small.
+            Box::pin(tokio::time::sleep(Duration::from_millis(CONTROL_TICK_MS))).await;
+        }
     }
 
     /// Applies a command. On `Ok` the change is durable, every later [`Control::snapshot`] contains
@@ -354,6 +384,9 @@ impl ControlActor {
         let tick = context.run_later(Duration::from_millis(pause_ms), |actor, context| {
             actor.quiet_tick = None;
             actor.sync_links(context);
+            if actor.shared.is_waking() {
+                actor.core.hasten_exchanges();
+            }
             let uptime_ms = actor.shared.clock.uptime_ms();
             actor.run(Event::Tick { uptime_ms }, context);
             actor.schedule_tick(context);

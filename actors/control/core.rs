@@ -125,6 +125,11 @@ impl ControlCore {
             .collect()
     }
 
+    /// Ends a quiet time, so that the next tick may begin an exchange.
+    pub(super) fn hasten_exchanges(&mut self) {
+        self.exchanges.record_news(self.uptime_ms);
+    }
+
     /// Whether nothing is under way, so that a tick each second suffices.
     pub fn is_quiet(&self) -> bool {
         self.exchanges.is_quiet(self.uptime_ms) && self.proposals.is_idle()

@@ -179,6 +179,9 @@ fn of_service(admin: &Admin, snapshot: &ControlSnapshot, served: usize) -> Optio
         )));
     }
 
+    if admin.control.is_waking() {
+        return None;
+    }
     if !admin.control.serves() {
         return Some(match admin.control.status().readiness {
             Readiness::AgreedAt(_) => FindingKind::CutOff.found(

@@ -71,6 +71,10 @@ pub const CONTROL_EXCHANGE_MS: u64 = 1000;
 /// [`CUT_OFF_AFTER_MS`].
 pub const CONTROL_QUIET_MS: u64 = 10_000;
 
+/// For how many milliseconds after a leap of its clock a node lets requests wait until its peers
+/// have renewed its permission to serve: a few exchanges. After that they get 503.
+pub const CONTROL_WAKING_MS: u64 = 5000;
+
 /// Each exchange contacts one peer, plus one for every this many peers. A node thus reaches every
 /// peer three times within [`CUT_OFF_AFTER_MS`]. Each contact costs 40 bytes.
 pub const CONTROL_PEERS_PER_EXCHANGE: usize = 20;

@@ -177,6 +177,7 @@ impl Gateway {
                 } else {
                     in_turns(later).await
                 };
+                self.service.control.until_awake().await;
                 match &trail.grant {
                     Some(grant) => grant.release(&self.service.control, answer),
                     None => answer,
@@ -233,6 +234,7 @@ impl Gateway {
             return answer.map(Outcome::Now);
         }
 
+        self.service.control.until_awake().await;
         let mut control = self.serving_snapshot()?;
         let head = RequestHead::of(request);
         // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with
@@ -247,6 +249,7 @@ impl Gateway {
                 // Boxed, so that the future of other requests stays small.
                 let (signed, body) =
                     Box::pin(self.prove(unproven, &head, body, trail.call)).await?;
+                self.service.control.until_awake().await;
                 control = self.serving_snapshot()?;
                 (signed, Some(body))
             }
@@ -289,6 +292,7 @@ impl Gateway {
                 if let payload @ PayloadCheck::Sha256(_) = signed.payload {
                     process(&bytes, move |body| Ok(payload.check(body)?)).await?;
                 }
+                self.service.control.until_awake().await;
                 control = self.serving_snapshot()?;
                 // The permission may have ended while the body arrived.
                 grant = routed.grant(&control, requester)?;

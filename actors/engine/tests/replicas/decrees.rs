@@ -3,7 +3,8 @@
 use futures_util::future::join;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use troupe_base::limits::CUT_OFF_AFTER_MS;
+use troupe_base::clock::{WallMs, simulate_clocks, wall_now};
+use troupe_base::limits::{CONTROL_QUIET_MS, CUT_OFF_AFTER_MS};
 use troupe_control::{Command, Quotas};
 use troupe_test_engines::{BUCKET, Cluster, with_nodes};
 
@@ -67,4 +68,20 @@ fn a_distant_node_serves_during_a_stream_of_decrees_also_if_its_disk_cannot_keep
             serves_throughout_a_stream(cluster, Duration::from_millis(flush_ms)).await;
         });
     }
+}
+
+#[test]
+fn after_a_leap_of_the_clock_requests_wait_for_the_peers_and_fail_only_without_them() {
+    with_nodes(3, 3, async |cluster| {
+        sleep(Duration::from_millis(2 * CONTROL_QUIET_MS)).await;
+        cluster.sever(2);
+        simulate_clocks(WallMs(wall_now().0 + 2 * CUT_OFF_AFTER_MS));
+
+        for (at, serves) in [(0, true), (2, false)] {
+            let control = &cluster.nodes[at].control;
+            assert!(!control.serves(), "it may have slept through a deletion");
+            control.until_awake().await;
+            assert_eq!(control.serves(), serves);
+        }
+    });
 }

@@ -81,6 +81,8 @@ impl Transactor {
             false => None,
         };
 
+        self.control.until_awake().await;
+
         // Checked after the last wait, during which the permission may have ended.
         check_serving(&self.control)?;
         self.grant.check(&self.control)?;

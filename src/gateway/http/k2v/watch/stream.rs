@@ -152,6 +152,8 @@ impl<R: Render> EventStream<R> {
             filled = self.fill(&mut out) => filled,
         };
 
+        self.control.until_awake().await;
+
         // Checked after the read, so that the chunk holds nothing that was written after a
         // revocation.
         if let Err(error) = self.check_grant().and(filled) {
