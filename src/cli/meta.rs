@@ -95,7 +95,7 @@ pub(super) async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<R
     plan.make().await?;
 
     let text = format!(
-        "{question}\n\nThis node is a cluster by itself now, with the id {node}. Remove the old nodes from `bootstrap_peers`, give `[backup]` a new repository if it has one, and start it. \
+        "{question}\n\nThis node is a cluster by itself now, with the id {node}. Remove the old nodes from `bootstrap_peers`, set `replication_factor = 1`, give `[backup]` a new repository if it has one, and start it. \
          It keeps one copy of each item.\n\nFor three copies, start two nodes with an empty `metadata_dir`, set \
          `replication_factor = 3` on all, and run:\n\n    troupe node connect ID@HOST:PORT      # for each new node\n    \
          troupe layout assign ID -z ZONE -c SIZE    # for each new node\n    troupe layout config --replication-factor 3\n    \

@@ -13,11 +13,12 @@ use super::lane::Lane;
 use super::{NodeError, known_peers, reverted};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
+use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::NodeId;
 use troupe_base::whole_file::sync_dir;
 use troupe_config::Config;
 use troupe_control::NewCluster;
-use troupe_engine::last_time;
+use troupe_engine::last_time::{self, TimeSaver};
 use troupe_gateway::watchdog::Beats;
 use troupe_integrity::store_identity;
 use troupe_store::Snapshot;
@@ -29,6 +30,7 @@ const NEW_KEY_FILE: &str = "node_key.new-cluster";
 pub struct NewClusterPlan {
     dir: PathBuf,
     lane: Lane,
+    clock: ClusterClock,
     /// The id that the node will have.
     pub node: NodeId,
     pub cluster: NewCluster,
@@ -45,15 +47,16 @@ impl NewClusterPlan {
         let lane = Lane::open(&dir, &config.store, &Beats::default(), || Box::new(|_| {}))?;
         let new_key = identity::read_or_create_as(&dir, NEW_KEY_FILE)?;
 
-        let now = last_time::resumed_clock(&dir).now();
+        let clock = last_time::resumed_clock(&dir);
         let plan = || {
             let rows = lane.store.snapshot()?.control()?;
-            Ok(NewCluster::of(&rows, old.node, new_key.node, now)?)
+            Ok(NewCluster::of(&rows, old.node, new_key.node, clock.now())?)
         };
         match plan() {
             Ok(cluster) => Ok(NewClusterPlan {
                 dir,
                 lane,
+                clock,
                 node: new_key.node,
                 cluster,
             }),
@@ -76,6 +79,9 @@ impl NewClusterPlan {
     /// # Errors
     /// [`NodeError`]: run it again.
     pub async fn make(self) -> Result<(), NodeError> {
+        // If this clock is ahead, the node then notices that the revocation's date was wrong.
+        TimeSaver::start(&self.dir, self.clock).stop().await;
+
         let made = self.cluster.make(self.lane.handle.clone()).await;
         self.lane.stop().await.close_clean()?;
         made?;

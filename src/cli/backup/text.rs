@@ -142,6 +142,9 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_item
     let distance = duration(plan.asked.since(plan.time).as_secs());
     let distance = match options.at {
         Some(_) => format!("{distance} before the time that you gave"),
+        None if plan.time.since(plan.asked).as_secs() > 60 => {
+            "the newest, but dated in the future; --at chooses an earlier one".to_owned()
+        }
         None => format!("the newest, {distance} old; --at chooses an earlier one"),
     };
 
