@@ -65,7 +65,8 @@ pub struct HistoryStamp {
     /// If a shard's replicas still have this many of `changes`, they have all that the follower
     /// has seen of the shard.
     pub needed: u8,
-    /// Never decides whether something was lost, only whether that loss is news.
+    /// Never decides whether something was lost, only whether that loss is news, and whether the
+    /// follower was served by a clock that was ahead.
     pub issued: WallMs,
 }
 

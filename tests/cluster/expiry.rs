@@ -675,3 +675,67 @@ fn giving_up_data_with_a_clock_that_is_behind_revives_no_credentials() {
     });
     read_as_user(cluster, 0, issued_during_the_stop).expect(403);
 }
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_new_cluster_that_was_made_with_a_clock_ahead_locks_nobody_out() {
+    // The command runs by the machine's clock, so the right time is before that.
+    let mut clocked = Clocked::start(1);
+    clocked.restart(0, "-20m");
+    clocked.trust(0);
+    clocked.cluster.stop(0);
+    crate::new_cluster::revive(&mut clocked.cluster, 0);
+
+    clocked.start_with(0, "-20m");
+    wait_for_text("the time has gone back", || clocked.cluster.node(0).log());
+    clocked.restart(0, BEHIND);
+    wait_for_status("new credentials work", 404, || {
+        read_as_user(&clocked.cluster, 0, now_ms() - 13 * 60_000)
+    });
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn followers_receive_the_values_that_a_clock_ahead_had_hidden() {
+    let queries: [&[(&str, &str)]; 2] = [&[("partitions", r#"["pk"]"#)], &[]];
+    for nodes in [1, 3] {
+        let mut clocked = Clocked::start(nodes);
+        put(&clocked.cluster.client(0), "live", "ttl", TTL_S);
+        let contents = clocked.cluster.client(0).contents();
+
+        // A single node hides nothing after a jump, only after a start.
+        match nodes {
+            1 => clocked.restart(0, "+14m"),
+            _ => (0..nodes).for_each(|at| clocked.jump(at, "+14m")),
+        }
+        (0..nodes).for_each(|at| clocked.cluster.wait_until_served(at));
+        let client = clocked.cluster.client(0);
+        wait_until_shown(&client, false);
+        let listed = client.poll_range("pk", &json!({})).expect(200).json();
+        let followers = queries.map(|query| {
+            let mut follower = client.watch(query);
+            follower.until("ready");
+            assert!(follower.copy.is_empty());
+            (follower, query)
+        });
+
+        (0..nodes).for_each(|at| _ = clocked.set(at, "+0"));
+        wait_until_shown(&client, true);
+        let poll = json!({ "seenMarker": listed["seenMarker"], "timeout": 1 });
+        wait_for_status("the poll reports it", 200, || {
+            client.poll_range("pk", &poll)
+        });
+        let polled = client.poll_range("pk", &poll).expect(200).json();
+        assert_eq!(
+            polled["items"][0]["v"],
+            json!([troupe_harness::base64("v")])
+        );
+
+        for (follower, query) in followers {
+            let mut follower = follower.resume(&client, query, || ());
+            follower.until("ready");
+            assert_eq!(follower.copy, contents, "{nodes} nodes, {query:?}");
+            assert!(!follower.reasons.contains(&"lost".to_owned()));
+        }
+    }
+}

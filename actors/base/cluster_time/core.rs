@@ -69,6 +69,12 @@ impl ClusterTime {
         let is_near = self.latest?.0 <= self.estimate.0 + corrected_ms + CLOCK_OFF_MS;
         is_near.then_some(self.estimate).ok_or(TimeUnknown)
     }
+
+    /// Whether the time is known, and more than [`CLOCK_CORRECTION_MS_MAX`] before `then`. Values
+    /// that were hidden then may be shown again, although no write has touched them.
+    pub fn has_gone_back_from(&self, then: WallMs) -> bool {
+        self.latest.is_ok() && self.earliest.0 + CLOCK_CORRECTION_MS_MAX < then.0
+    }
 }
 
 impl From<WallMs> for ClusterTime {

@@ -12,6 +12,7 @@ use crate::stamps::StampKeeper;
 use futures_util::future::{join, join_all};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
 use troupe_base::limits::{
     CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_INDEX_BYTES_MAX, WATCH_PARTITIONS_AHEAD,
@@ -31,7 +32,8 @@ use troupe_store::range::KeyRange;
 pub struct BucketPosition {
     /// A cursor in the change log of each node.
     pub logs: Vec<LogPosition>,
-    /// Covers all that the client holds; `None` if that is nothing.
+    /// Covers all that the client holds. If that is nothing, it names no change and has only the
+    /// date of the reset. `None` before the first reset.
     pub stamp: Option<HistoryStamp>,
     /// While the bucket is being listed: the last partition that was sent, or nothing before the
     /// first. If only a part of it was sent, also the last sort key.
@@ -146,7 +148,9 @@ impl BucketFeed {
 
         let shards: ShardSet = used_shards().into_iter().collect();
         let mut stamps = StampKeeper::new(&router, shards);
-        if let Some(stamp) = &stamp {
+        if let Some(stamp) = &stamp
+            && !stamp.changes.is_empty()
+        {
             stamps.add(shards, stamp);
         }
 
@@ -238,7 +242,16 @@ impl BucketFeed {
 
     /// A loss leaves no entry in a log, so the stamp is checked at each step, even without items.
     async fn check_stamp(&mut self, step: &WatchStep) -> Result<(), ReadError> {
-        if self.stamp.is_none() {
+        let holds_nothing = self.stamp.as_ref().is_none_or(|it| it.changes.is_empty());
+        if holds_nothing {
+            // It can lose nothing, but all its values may be hidden by a clock that is ahead.
+            if *step == WatchStep::Reset {
+                self.stamp = Some(HistoryStamp {
+                    changes: Vec::new(),
+                    needed: 0,
+                    issued: self.router.shards().time().now().earliest,
+                });
+            }
             return Ok(());
         }
 
@@ -256,6 +269,12 @@ impl BucketFeed {
         }
         self.stamp = Some(renewed?);
         Ok(())
+    }
+
+    /// Whether the clocks were ahead at this date of a stamp. No log names the values that they
+    /// have hidden from the client.
+    fn is_from_the_future(&self, issued: WallMs) -> bool {
+        self.router.shards().time().now().has_gone_back_from(issued)
     }
 
     /// Makes the next event a reset.
@@ -466,7 +485,20 @@ impl Feed for BucketFeed {
         item_bytes_max: usize,
         emit: EmitEvent<'_, BucketPosition>,
     ) -> Result<bool, ReadError> {
-        match self.step(item_bytes_max, emit).await {
+        let issued = self.stamp.as_ref().map_or(WallMs(0), |stamp| stamp.issued);
+        let starts_over = self.is_from_the_future(issued);
+        if starts_over {
+            self.start_over();
+        }
+
+        // The step gives the stamp a new date, so a correction during it must be noticed here.
+        let mut outcome = self.step(item_bytes_max, emit).await;
+        if !starts_over && self.is_from_the_future(issued) {
+            self.start_over();
+            outcome = outcome.map(|_| false);
+        }
+
+        match outcome {
             // An item of a log is gone: its tombstone was collected before the client received it.
             Err(ReadError::Poll(PollError::MarkerExpired)) => {
                 self.start_over();

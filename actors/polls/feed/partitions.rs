@@ -13,7 +13,7 @@
 use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
 use crate::poll::ReadSetSubscription;
 use crate::poll::core::Event;
-use crate::range_poll::{ChangePages, PagePart, marker_renewal};
+use crate::range_poll::{ChangePages, PagePart, is_from_the_future, marker_renewal};
 use crate::stamps::StampKeeper;
 use futures_util::future::join_all;
 use std::cell::Cell;
@@ -266,6 +266,12 @@ impl PartitionsFeed {
                 *marker = next.issued_at(*began);
                 if let Some((first, _)) = &partitions[at].position.unfinished {
                     *marker = first.meet(marker);
+                    // The next read then repeats the first part, which may lack hidden values.
+                    if let Some(issued) = first.issued()
+                        && is_from_the_future(&self.router, first)
+                    {
+                        *marker = marker.issued_at(issued);
+                    }
                 }
                 mutation!(ContinuedReadCoversItsBeginning => *marker = next.issued_at(*began));
             }
@@ -457,6 +463,13 @@ impl Feed for PartitionsFeed {
         let is_unknown = |watched: &WatchedPartition| watched.position.stage == Stage::Unknown;
         if self.partitions.iter().all(is_unknown) {
             self.reset(None, ResetReason::New, emit);
+        }
+
+        // No commit signals that values are shown again.
+        if self.first_due().is_none() {
+            for watched in &mut self.partitions {
+                watched.is_due = is_from_the_future(&self.router, &watched.position.seen);
+            }
         }
 
         if let Some(at) = self.first_due() {

@@ -119,8 +119,23 @@ pub(crate) enum PagePart<'a> {
 }
 
 impl ChangePages {
-    /// Starts to read what changed in `rest` since `seen`.
+    /// Starts to read what changed in `rest` since `seen`. That is all of it, tombstones included,
+    /// if the marker [is from the future](is_from_the_future).
     pub(crate) async fn new(
+        router: &Arc<Router>,
+        partition: &Partition,
+        rest: KeyRange,
+        mut seen: SeenMarker,
+    ) -> Result<ChangePages, ReadError> {
+        if is_from_the_future(router, &seen) {
+            // The replicas still have to check that it has not expired.
+            let brought = std::mem::take(&mut seen);
+            Box::pin(ChangePages::since(router, partition, rest.clone(), brought)).await?;
+        }
+        ChangePages::since(router, partition, rest, seen).await
+    }
+
+    async fn since(
         router: &Arc<Router>,
         partition: &Partition,
         rest: KeyRange,
@@ -384,6 +399,13 @@ impl ChangePages {
             }
         }
     }
+}
+
+/// Whether a marker was issued while the clocks were ahead. Its holder may then lack values that
+/// were hidden too early, and no position tells which.
+pub(crate) fn is_from_the_future(router: &Router, marker: &SeenMarker) -> bool {
+    let has_gone_back = |issued| router.shards().time().now().has_gone_back_from(issued);
+    marker.issued().is_some_and(has_gone_back)
 }
 
 /// Asks every replica what changed since `seen`. After the hedge delay, a write quorum of answers

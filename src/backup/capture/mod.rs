@@ -43,6 +43,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::ids::{BucketId, ClusterId, NodeId};
+use troupe_base::limits::CLOCK_CORRECTION_MS_MAX;
 
 #[derive(Clone, Default)]
 pub struct BackupOptions {
@@ -138,6 +139,8 @@ struct RunState<'a> {
     noted: Option<Instant>,
     /// The [`BackupTime::day`] of the last round.
     day: u64,
+    /// The latest time by which expired values may have been left out of the scans and changes.
+    hidden_upto_ms: u64,
     /// When the last round began that completed a backup.
     settled: Option<Instant>,
     /// The same for a backup that omitted no bucket; at first, the start.
@@ -175,10 +178,10 @@ impl<'a> Run<'a> {
         // A prune must see the run before its first object.
         self.leases.take(Purpose::Scan).await?;
         let writer = ChangeWriter::new(self.leases.repository, self.leases.run);
-        let buckets = if self.shipper.is_some() {
+        let (buckets, hidden_upto_ms) = if self.shipper.is_some() {
             self.resume(&writer).await?
         } else {
-            BTreeMap::new()
+            (BTreeMap::new(), 0)
         };
         let mut state = RunState {
             run: self,
@@ -189,6 +192,7 @@ impl<'a> Run<'a> {
             notes: 0,
             noted: None,
             day: 0,
+            hidden_upto_ms,
             settled: None,
             all_settled: Instant::now(),
             started: Instant::now(),
@@ -237,11 +241,12 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The buckets of the newest continuous backup, unless that lacks an object.
+    /// The buckets of the newest continuous backup and its time in Unix milliseconds, unless it
+    /// lacks an object.
     async fn resume(
         self,
         writer: &ChangeWriter<'_>,
-    ) -> Result<BTreeMap<BucketId, BucketState>, BackupError> {
+    ) -> Result<(BTreeMap<BucketId, BucketState>, u64), BackupError> {
         let repository = self.leases.repository;
         self.exclude_prunes().await?;
         let newest = repository.newest_shipped().await?;
@@ -249,12 +254,14 @@ impl<'a> Run<'a> {
             newest.filter(|newest| newest.contents.is_encrypted == repository.recipient.is_some());
 
         let mut buckets = BTreeMap::new();
+        let mut time_ms = 0;
         if let Some(newest) = newest
             && intact(repository.check_complete(newest.manifest).await)?.is_some()
         {
             writer
                 .foundation
                 .replace(vec![Name::Manifest(newest.manifest)]);
+            time_ms = newest.manifest.complete_until.0;
             for bucket in newest.buckets() {
                 buckets.insert(
                     bucket.id,
@@ -262,7 +269,7 @@ impl<'a> Run<'a> {
                 );
             }
         }
-        Ok(buckets)
+        Ok((buckets, time_ms))
     }
 
     async fn exclude_prunes(self) -> Result<(), BackupError> {
@@ -360,7 +367,7 @@ impl RunState<'_> {
         let ids = selected(&catalog, options)?;
 
         self.track(&ids);
-        self.day = BackupTime(now_ms).day();
+        self.follow_time(now_ms).await?;
 
         let is_ready =
             |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.follower.next_hold;
@@ -420,6 +427,23 @@ impl RunState<'_> {
         for deleted in known.into_keys() {
             self.writer.forget(deleted);
         }
+    }
+
+    /// Discards the scans if the time has gone far back. They may lack values that were hidden too
+    /// early, and no log names those when they are shown again.
+    async fn follow_time(&mut self, now_ms: u64) -> Result<(), BackupError> {
+        if now_ms + CLOCK_CORRECTION_MS_MAX < self.hidden_upto_ms {
+            // The changes that were read so far must not override the next scans.
+            self.writer.flush_above(0).await?;
+            self.buckets
+                .values_mut()
+                .for_each(BucketState::discard_scans);
+            self.hidden_upto_ms = 0;
+        }
+
+        self.hidden_upto_ms = self.hidden_upto_ms.max(now_ms);
+        self.day = BackupTime(now_ms).day();
+        Ok(())
     }
 
     fn is_scanning(&self) -> bool {
@@ -716,6 +740,11 @@ impl BucketState {
         }
     }
 
+    fn discard_scans(&mut self) {
+        self.scan = None;
+        self.scanning = None;
+    }
+
     fn receive_scan(&mut self) {
         if let Some(Ok(scan)) = self.scanning.as_mut().map(oneshot::Receiver::try_recv) {
             self.scan = Some(scan);
@@ -739,10 +768,9 @@ impl BucketState {
             follower.catch_up(cluster, writer).await?
         };
         if follower.gaps != gaps {
-            self.scan = None;
-            self.scanning = None;
+            self.discard_scans();
         }
-        Ok((is_settled && is_due, follower.bytes - bytes))
+        Ok((is_settled && is_due, self.follower.bytes - bytes))
     }
 }
 

@@ -318,3 +318,24 @@ async fn a_boot_in_the_future_thins_no_recent_day() {
         .unwrap();
     assert_eq!(remaining(&world).await, [1, 2, 3, 4, 5]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_continuous_backup_gains_the_values_that_a_clock_ahead_had_hidden() {
+    for is_running in [true, false] {
+        // Both times are on one day, because another day begins with a scan anyway.
+        let world = backed_up_at(&[5]).await;
+        let correct = async {
+            sleep(Duration::from_secs(5)).await;
+            set_clock(3);
+            world.cluster.show_again(key(1, 1), vec![7]);
+        };
+        let seconds = if is_running { 15 } else { 2 };
+        let (shipped, ()) = tokio::join!(world.ship(seconds), correct);
+
+        // A round that spans the correction ends its run.
+        if !is_running || shipped.is_err() {
+            world.ship(5).await.unwrap();
+        }
+        assert_eq!(world.restored(None).await.unwrap()[&key(1, 1)], [7]);
+    }
+}

@@ -138,6 +138,12 @@ impl Model {
         };
     }
 
+    /// A value that was hidden is shown again, which no log names.
+    pub(super) fn show_again(&self, key: Key, value: Vec<u8>) {
+        self.set(key, Some(value));
+        self.log.borrow_mut().1.pop();
+    }
+
     pub(super) async fn write_random_batch(&self, partitions: u32, items: u32) {
         while !self.holds.borrow().is_empty() && self.flaw != Some(Flaw::HoldIgnored) {
             sleep(Duration::from_millis(5)).await;

@@ -34,7 +34,12 @@ pub(super) fn seal_stamp(
         let seen = [head, nodes].concat();
         tokens.seal_marker(scope, &SeenMarker { seen })
     };
-    let seals: Vec<String> = nodes.chunks(WATCH_LOGS_PER_SEAL).map(seal).collect();
+
+    let mut seals: Vec<String> = nodes.chunks(WATCH_LOGS_PER_SEAL).map(seal).collect();
+    let has_only_a_date = stamp.is_some() && nodes.is_empty();
+    if has_only_a_date {
+        seals.push(seal(nodes));
+    }
     format!("~{}", seals.join("~"))
 }
 
