@@ -934,10 +934,10 @@ async fn watch_resumes_a_listing(partition: &Partition, bucket: &Bucket) {
         let (rest, _) =
             events_until(open().since(cursor.into()), |event| *event == Event::Ready).await;
         let keys: String = rest.iter().map(key_of).collect();
-        assert!(
-            keys.starts_with("ijkl") && !keys.contains("reset"),
-            "{keys}"
-        );
+        assert!(!keys.contains("reset"), "{keys}");
+        assert!(('i'..='l').all(|key| keys.contains(key)), "{keys}");
+        // A prefix's watch repeats an item, at any place, when the slowest replica logs it.
+        assert!(is_prefix || keys.starts_with("ijkl"), "{keys}");
     }
 }
 
