@@ -250,7 +250,12 @@ impl ControlSnapshot {
 
     /// Whether a revocation waits for the clocks to be set, and a correction can date it `now`.
     pub fn awaits_clock_correction(&self, now: WallMs) -> bool {
-        let mut dates = self.keys.values().flat_map(|key| &key.all_revoked);
+        self.keys.values().any(|key| self.awaits_date(key, now))
+    }
+
+    /// Whether such a revocation concerns `key`.
+    pub fn awaits_date(&self, key: &AccessKey, now: WallMs) -> bool {
+        let mut dates = key.all_revoked.iter();
         dates.any(|date| self.clock_corrections.can_be_dated(*date, now))
     }
 

@@ -29,7 +29,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::{cluster_now, cluster_time};
+use troupe_base::cluster_time::{TimeUnknown, cluster_now, cluster_time};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_control::{
     AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas, Revocation,
@@ -188,6 +188,11 @@ impl Requester {
         policy: &Policy,
         now: WallMs,
     ) -> Result<bool, ApiError> {
+        // Even new credentials would be refused until the date is stored, so clients should wait.
+        if control.awaits_date(key, now) {
+            return Err(TimeUnknown.into());
+        }
+
         let issued_ms = policy.issued.unwrap_or(0);
         let covers = |one: &Revocation| {
             issued_ms <= control.clock_corrections.revoked_up_to_ms(one.date, now)
