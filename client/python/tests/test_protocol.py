@@ -66,6 +66,21 @@ class Protocol(unittest.TestCase):
     def answered_by(self, answer: Callable[[bytes], Iterable[bytes]]) -> k2v.Partition:
         return self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", KEY, deadline=0.5))["p"]
 
+    def test_one_call_corrects_both_its_clock_and_its_credentials(self) -> None:
+        refusals = [
+            {"code": "RequestTimeTooSkewed", "message": "", "serverTime": int(time.time())},
+            {"code": "ExpiredToken", "message": ""},
+        ]
+        head = b"HTTP/1.1 403 Forbidden\r\nconnection: close\r\n\r\n"
+
+        def answer(_: bytes) -> list[bytes]:
+            return [head, json.dumps(refusals.pop(0)).encode()] if refusals else [OK, EMPTY_TAKE]
+
+        credentials = mock.Mock(return_value=KEY)
+        with k2v.Bucket("b", f"http://{self.serve(answer)}", credentials) as bucket:
+            self.assertEqual(bucket["p"].take(), [])
+        self.assertEqual(credentials.call_count, 2)
+
     def test_signatures_are_those_of_the_vectors(self) -> None:
         # K2V does not normalise paths, and always signs the session token.
         skipped = ("-normalized", "post-sts-header-after")

@@ -341,22 +341,18 @@ class Caller:
             try:
                 credentials = yield from self.credentials.get(min(self._timeout, attempts.timeout()))
                 endpoint = yield from self._endpoint_for(call, attempts)
-                try:
-                    return (yield from attempt(endpoint, copy, attempts.timeout(), stays))
-                except WrongClock as refusal:
-                    self._clock_offset = self._date_offset = refusal.server_time - time.time()
-                except WrongRegion as refusal:
-                    self._region = refusal.region
-                    self._last_signer = None
-                except Denied as refusal:
-                    if refusal.code not in ("ExpiredToken", "RevokedToken") or not self.credentials.renew(credentials):
-                        raise
-                except InvalidRequest as refusal:
-                    if attempts.was_received or refusal.code not in ("RequestIdTooNew", "RequestIdExpired"):
-                        raise
-                if not attempts.was_received:
-                    copy = self._with_new_id(call)
-                return (yield from attempt(endpoint, copy, attempts.timeout(), stays))
+
+                # One call may need several corrections, as after the nodes' clocks were set. Each is tried once.
+                corrected: set[type[K2VError]] = set()
+                while True:
+                    try:
+                        return (yield from attempt(endpoint, copy, attempts.timeout(), stays))
+                    except (Denied, InvalidRequest) as refusal:
+                        if type(refusal) in corrected or not self._correct(refusal, credentials, attempts):
+                            raise
+                        corrected.add(type(refusal))
+                    if not attempts.was_received:
+                        copy = self._with_new_id(call)
             except K2VError as error:
                 if (yield from attempts.throttle.wait_out(error)):
                     if not call.waits:
@@ -369,6 +365,19 @@ class Caller:
                 yield attempts.pause()
                 if not call.waits:
                     yield Admit()
+
+    def _correct(self, refusal: K2VError, credentials: Credentials, attempts: Attempts) -> bool:
+        """Learns from a refusal, and returns whether another copy of the call may be accepted."""
+        if isinstance(refusal, WrongClock):
+            self._clock_offset = self._date_offset = refusal.server_time - time.time()
+            return True
+        if isinstance(refusal, WrongRegion):
+            self._region = refusal.region
+            self._last_signer = None
+            return True
+        if isinstance(refusal, Denied):
+            return refusal.code in ("ExpiredToken", "RevokedToken") and self.credentials.renew(credentials)
+        return not attempts.was_received and refusal.code in ("RequestIdTooNew", "RequestIdExpired")
 
     def _with_new_id(self, call: Call) -> Call:
         if call.safety is not Safety.IDENTIFIED_WRITE:
