@@ -15,7 +15,7 @@ use troupe_base::ids::{BucketId, NodeId, ShardIndex};
 use troupe_base::job;
 use troupe_base::limits::{QUOTA_ALLOWANCE_BYTES_MIN, SHARD_COUNT};
 use troupe_control::{self as control, Control, ControlSnapshot};
-use troupe_replication::{CollectedTotals, Replicas};
+use troupe_replication::{BucketCount, Replicas};
 use troupe_shard::{OutcomeLimits, Quota, QuotaLookup, QuotaOwner};
 use troupe_store::Store;
 use troupe_store::totals::Growth;
@@ -108,11 +108,18 @@ impl QuotaTracker {
             drop(snapshot);
 
             if !buckets.is_empty() {
-                let own = buckets
-                    .iter()
-                    .map(|bucket| (*bucket, self.own(*bucket)))
+                // `held` and `local` come from one reading. A commit between two readings would
+                // count twice or not at all, until the next refresh.
+                let BucketCount {
+                    held,
+                    shards,
+                    local,
+                } = replicas.bucket_totals(&buckets).await;
+                let own = local
+                    .into_iter()
+                    .map(|(bucket, total)| (bucket, total.into()))
                     .collect();
-                let CollectedTotals { held, shards } = replicas.bucket_totals(&buckets).await;
+
                 let whole = |total| extrapolate(Growth::from(total), shards.len());
                 let held = held
                     .into_iter()

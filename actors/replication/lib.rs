@@ -16,5 +16,5 @@ pub use replicas::{ReplaceRowError, Replicas};
 pub use revocation_cache::UserRevocations;
 pub use revocations::item_of as item_of_revocations;
 pub use service::ReplicaService;
-pub use totals::{CollectedTotals, RangeTotals};
+pub use totals::{BucketCount, CollectedTotals, RangeTotals};
 pub use troupe_transactions::Fitness;

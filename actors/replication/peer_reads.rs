@@ -92,7 +92,9 @@ impl<'r> PeerReads<'r> {
                 page.map(|page| encode(&page)).ok_or(Refusal::NotServed)
             }
             Message::BucketTotals { buckets, shards } => {
-                Ok(encode(&totals::own(self.router, &buckets, &shards)))
+                let totals::BucketCount { held, shards, .. } =
+                    totals::own(self.router, &buckets, &shards);
+                Ok(encode(&totals::CollectedTotals { held, shards }))
             }
             Message::RangeTotals {
                 bucket,

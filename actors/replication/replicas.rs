@@ -3,7 +3,7 @@
 use crate::quota::{CallerQuotas, QuotaReservation, QuotaScope, QuotaScopes, WriteDemand};
 use crate::revocation_cache::RevocationCache;
 use crate::service::ReplicaService;
-use crate::totals::{self, CollectedTotals, RangeTotals};
+use crate::totals::{self, BucketCount, RangeTotals};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -376,7 +376,7 @@ impl Replicas {
 
     /// The totals of buckets in the whole cluster, as far as a complete replica of each shard
     /// responds.
-    pub async fn bucket_totals(&self, buckets: &[BucketId]) -> CollectedTotals {
+    pub async fn bucket_totals(&self, buckets: &[BucketId]) -> BucketCount {
         totals::collect(self.router(), buckets).await
     }
 

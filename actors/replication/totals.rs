@@ -27,13 +27,24 @@ use troupe_transport::LinkState;
 /// replica is asked.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The totals of some buckets in some shards. It is also the answer to [`Message::BucketTotals`],
-/// fields in this order.
+/// The answer to [`Message::BucketTotals`], fields in this order: the totals of some buckets in
+/// some shards.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct CollectedTotals {
     pub held: BTreeMap<BucketId, BucketTotal>,
+    /// The shards that were counted. The node has no complete replica of the others.
+    pub shards: ShardSet,
+}
+
+/// What a node has counted of some buckets, at its own replicas and at those that it asked.
+#[derive(Debug, Default)]
+pub struct BucketCount {
+    pub held: BTreeMap<BucketId, BucketTotal>,
     /// The shards that were counted. No complete replica of the others responded.
     pub shards: ShardSet,
+    /// All that this node stored when it counted its part of `held`. What it stores beyond that is
+    /// not in its part yet.
+    pub local: BTreeMap<BucketId, BucketTotal>,
 }
 
 /// The totals of a range of partitions, including those with only tombstones. It is also the answer
@@ -70,7 +81,7 @@ impl RangeTotals {
 }
 
 /// The totals of buckets in the whole cluster.
-pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> CollectedTotals {
+pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> BucketCount {
     let mut found = own(router, buckets, &ShardIndex::all().collect());
     let mut tried = vec![router.node()];
     while let Some(asked) = next_replicas(router, &found.shards, &mut tried) {
@@ -136,19 +147,19 @@ pub(super) async fn of_prefix(
 }
 
 /// This node's totals in those of the requested shards for which its replica is complete.
-pub(super) fn own(router: &Router, buckets: &[BucketId], asked: &ShardSet) -> CollectedTotals {
+pub(super) fn own(router: &Router, buckets: &[BucketId], asked: &ShardSet) -> BucketCount {
     let totals = router.shards().store().digests().buckets();
-    let shards = complete_shards(router, asked);
-    let total = |bucket| {
-        (
-            bucket,
-            totals.of_shards(bucket, |shard| shards.contains(shard)),
-        )
+    let mut count = BucketCount {
+        shards: complete_shards(router, asked),
+        ..BucketCount::default()
     };
-    CollectedTotals {
-        held: buckets.iter().copied().map(total).collect(),
-        shards,
+
+    for &bucket in buckets {
+        let (held, local) = totals.of_shards(bucket, |shard| count.shards.contains(shard));
+        count.held.insert(bucket, held);
+        count.local.insert(bucket, local);
     }
+    count
 }
 
 /// As [`own`], for the first `rows_max` partitions of a range. `None` if the store cannot be read.

@@ -138,22 +138,23 @@ impl BucketTotals {
             .unwrap_or_default()
     }
 
-    /// A bucket's total in the selected shards.
+    /// A bucket's total in the selected shards, and in all shards, as of the same commit.
     pub fn of_shards(
         &self,
         bucket: BucketId,
         is_asked: impl Fn(ShardIndex) -> bool,
-    ) -> BucketTotal {
+    ) -> (BucketTotal, BucketTotal) {
         let totals = self.read();
-        let shards = totals
-            .0
-            .get(&bucket)
-            .into_iter()
-            .flat_map(|of_bucket| &of_bucket.shards);
-        let asked = shards
+        let Some(of_bucket) = totals.0.get(&bucket) else {
+            return Default::default();
+        };
+
+        let selected = of_bucket
+            .shards
+            .iter()
             .filter(|(shard, _)| is_asked(**shard))
-            .map(|(_, total)| *total);
-        asked.fold(BucketTotal::default(), BucketTotal::and)
+            .fold(BucketTotal::default(), |sum, (_, total)| sum.and(*total));
+        (selected, of_bucket.sum)
     }
 
     /// The items that a shard stores in all buckets, including deleted ones.

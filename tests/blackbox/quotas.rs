@@ -2,6 +2,7 @@
 
 use crate::transact::transact;
 use serde_json::{Value, json};
+use std::time::{Duration, Instant};
 use troupe_harness::admin::{READ, WRITE};
 use troupe_harness::{
     Client, Home, Node, Response, base64, bystander, check_error, now_s, wait_for_status,
@@ -75,6 +76,25 @@ fn lease_until_refused(client: &Client) {
 
 fn refused(client: &Client, sk: &str, value: &[u8]) -> String {
     check_error(&client.put("pk", sk, None, value), 403, "QuotaExceeded")
+}
+
+/// Regression: a write during a refresh of the estimate counted twice until the next refresh.
+#[test]
+fn a_single_node_counts_exactly_while_its_estimate_is_refreshed() {
+    const SEVERAL_REFRESHES: Duration = Duration::from_secs(4);
+    let node = Node::dev();
+    let client = node.client();
+    set_quotas(&node, &json!({ "maxObjects": 1 }));
+
+    let began = Instant::now();
+    for sk in (0_u64..).map(|number| number.to_string()) {
+        let token = client.put("pk", &sk, None, "x").expect(204).token();
+        refused(&client, "another", b"x");
+        client.delete("pk", &sk, Some(&token)).expect(204);
+        if began.elapsed() > SEVERAL_REFRESHES {
+            break;
+        }
+    }
 }
 
 #[test]
