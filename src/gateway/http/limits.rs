@@ -149,6 +149,10 @@ pub(crate) const HANDSHAKE: Duration = Duration::from_millis(200);
 /// How long the accepting thread gets to stop.
 pub(crate) const ACCEPT_PAUSED: Duration = Duration::from_millis(2);
 
+/// How long a stopping node waits for a busy worker to admit the connections in its queue. After
+/// that they are reset.
+pub(crate) const WORKER_TURN: Duration = Duration::from_secs(3);
+
 /// How long a stopping node sends `Connection: close` before it closes connections itself. Active
 /// clients send another request within this time.
 pub(crate) const LEAVE: Duration = Duration::from_millis(500);

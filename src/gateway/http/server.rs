@@ -2,7 +2,7 @@
 
 use super::gateway::Gateway;
 use super::k2v::Service;
-use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE, LEAVE_ROUNDS_MAX};
+use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE, LEAVE_ROUNDS_MAX, WORKER_TURN};
 use super::request_log::RequestLog;
 use super::sigv4::VerifierConfig;
 use crate::budget::Budgets;
@@ -18,6 +18,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
+use tokio::sync::watch;
 use troupe_base::account::processor::take_turns;
 use troupe_base::job::Stop;
 use troupe_base::wake::batch_wakes;
@@ -66,6 +67,8 @@ pub struct K2vStop {
     stopping: Stop,
     capacity: Arc<Capacity>,
     gate: AcceptGate,
+    /// Each worker holds a receiver until it has [emptied its queue](report_empty_queue).
+    queues: watch::Sender<()>,
 }
 
 impl K2vStop {
@@ -79,6 +82,11 @@ impl K2vStop {
         tokio::time::sleep(ACCEPT_PAUSED).await;
         self.gate.close();
         self.leaving.begin();
+
+        // An accepted connection waits in the queue of a worker, where nothing counts it. A busy
+        // worker that found the order to stop first would reset it. One that hangs is given up.
+        let _ = tokio::time::timeout(WORKER_TURN, self.queues.closed()).await;
+
         for _ in (0..LEAVE_ROUNDS_MAX).take_while(|_| self.capacity.is_in_use()) {
             let before = self.capacity.open_connections();
             tokio::time::sleep(LEAVE).await;
@@ -95,6 +103,15 @@ impl K2vStop {
         self.stopping.begin();
         self.handle.stop(true).await;
     }
+}
+
+/// Runs on a worker, and drops `pending` once the node leaves and the worker has had its turn to
+/// admit the connections that were accepted for it.
+async fn report_empty_queue(leaving: Stop, pending: watch::Receiver<()>) {
+    leaving.wait().await;
+    // The worker first starts a task for each connection, and that task admits it.
+    tokio::task::yield_now().await;
+    drop(pending);
 }
 
 /// Binds the K2V server to `addr`.
@@ -134,7 +151,11 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         let gateway = gateway.clone();
         move |request: &Request| gateway.judge(request)
     };
+    let queues = watch::Sender::new(());
+    let queues_of_workers = queues.clone();
     let app = move || {
+        let pending = queues_of_workers.subscribe();
+        actix_rt::spawn(report_empty_queue(gateway.leaving.clone(), pending));
         tokio::spawn(batch_wakes());
         actix_rt::spawn(take_turns());
         // One gateway per worker, so that requests do not contend for its reference count.
@@ -171,6 +192,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         stopping,
         capacity: parts.capacity,
         gate: closing,
+        queues,
     };
     Ok(K2vServer {
         addrs,
