@@ -405,15 +405,12 @@ pub enum ControlError {
          them from `bootstrap_peers`"
     )]
     Unacquainted,
-    /// Too few nodes answered, and nothing was proposed.
-    #[error(
-        "nothing was changed: it takes {needed}, and these did not answer within {CONTROL_CONFIRM_S} s: {}",
-        list(.missing)
-    )]
+    /// No quorum was gathered in time, and nothing was proposed.
+    #[error("nothing was changed: {}", why_no_majority(.needed, .missing))]
     NoMajority {
         /// A description of the required quorum.
         needed: &'static str,
-        /// The nodes that did not answer.
+        /// The nodes that did not answer. Empty if the command only waited for its turn.
         missing: Vec<NodeId>,
     },
     /// The change was proposed and too few nodes answered, so its outcome is unknown.
@@ -456,6 +453,19 @@ pub enum ControlError {
     /// The node is stopping; whether the change was made is unknown.
     #[error("the node is stopping; the change may or may not have been made")]
     Stopped,
+}
+
+fn why_no_majority(needed: &str, missing: &[NodeId]) -> String {
+    if missing.is_empty() {
+        return format!(
+            "the command did not get its turn within {CONTROL_CONFIRM_S} s, because of other \
+             changes or a slow disk. Try again"
+        );
+    }
+    format!(
+        "it takes {needed}, and these did not answer within {CONTROL_CONFIRM_S} s: {}",
+        list(missing)
+    )
 }
 
 fn list(nodes: &[NodeId]) -> String {

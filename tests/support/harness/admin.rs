@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A client of the admin API.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Admin {
     socket: PathBuf,
     /// The sockets of the nodes that a change must reach before a call returns.
@@ -56,9 +56,17 @@ impl Admin {
     pub fn post(&self, path: &str, query: &[(&str, &str)], body: &Value) -> Response {
         let request =
             Request::new("POST", path, &query_of(query)).with("content-type", "application/json");
-        let answer = self.call(request.with_body(body.to_string()));
+        self.change(request.with_body(body.to_string()))
+    }
+
+    /// On a slow disk, a change may time out behind those of other tests. It can then be repeated.
+    fn change(&self, request: Request) -> Response {
+        let mut answer = self.call(request.clone());
         if answer.status == 200 {
             self.wait_until_all_know(&answer);
+        } else if answer.status == 503 && answer.text().contains("did not get its turn") {
+            let admin = self.clone();
+            answer.repeat = Some(Repeat(Arc::new(move || admin.change(request.clone()))));
         }
         answer
     }

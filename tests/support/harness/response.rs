@@ -161,9 +161,9 @@ impl Response {
     }
 
     /// Repeats the request of a [`Client`](crate::Client) while its response [is
-    /// unapplied](Response::is_unapplied), as the client libraries do, and a read of an
-    /// [`Admin`](crate::Admin) while it gets a 503. Returns the first other response, or this one
-    /// after [`TIMEOUT`].
+    /// unapplied](Response::is_unapplied), as the client libraries do, and a call of an
+    /// [`Admin`](crate::Admin) while it gets a 503 that allows it. Returns the first other
+    /// response, or this one after [`TIMEOUT`].
     pub fn settled(self) -> Response {
         let Some(Repeat(repeat)) = &self.repeat else {
             return self;

@@ -67,6 +67,22 @@ fn a_sole_voter_waits_for_its_disk_and_asks_no_acceptor() {
 }
 
 #[test]
+fn a_command_that_times_out_behind_a_slow_disk_blames_no_node() {
+    let mut voter = Voter::of(&with_versions(&[&[ME]]));
+    voter.hold_disk().command(photos());
+    voter.command(create_key(KEY, "key"));
+
+    let answers = voter.tick(CONFIRM_MS).answers();
+    let [Err(error)] = &answers[..] else {
+        panic!("only the second command fails: {answers:?}")
+    };
+    assert!(
+        error.to_string().contains("did not get its turn"),
+        "{error}"
+    );
+}
+
+#[test]
 fn an_outbid_proposer_waits_for_the_next_tick() {
     let mut voter = Voter::new();
     let DecreeMessage::Prepare { number, ballot } = voter.command(photos()).request("Prepare")
