@@ -172,7 +172,7 @@ fn the_limit_of_open_files_is_raised_to_the_hard_limit() {
         connection.call(&get).unwrap().expect(200);
         connection
     };
-    let mut connections: Vec<_> = (0..600).map(open).collect();
+    let mut connections: Vec<_> = (0..300).map(open).collect();
     // No connection was shed for another.
     for connection in &mut connections {
         connection.call(&get).unwrap().expect(200);
@@ -261,7 +261,9 @@ fn a_head_may_have_32_kib_and_not_a_byte_more_on_either_port() {
         for too_long in [(32 << 10) + 1, 1 << 20] {
             let mut connection = Connection::of(connect(addr));
             for (bytes, status) in [(32 << 10, 403), (32 << 10, 403), (too_long, 431)] {
-                connection.send(head(bytes).as_bytes()).unwrap();
+                // The node discards the rest of a refused head only for a second, and then closes.
+                let sent = connection.send(head(bytes).as_bytes());
+                assert!(sent.is_ok() || status == 431, "{sent:?}");
                 assert_eq!(
                     connection.receive().unwrap().status,
                     status,

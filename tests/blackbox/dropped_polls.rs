@@ -1,6 +1,5 @@
 //! Polls whose clients disconnected cost nothing.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use std::time::Duration;
 use troupe_harness::admin::wait_for_pollers;
@@ -10,21 +9,6 @@ use troupe_harness::{Client, Connection, Node, promised, rounds};
 /// How much the allocator's pools may still grow after several rounds of a thousand polls: less
 /// than 4 KiB a poll, which is less than any poll takes.
 const KEPT_KIB_MAX: u64 = 4 << 10;
-
-/// A thousand connections need more descriptors than some systems give at first; the processes
-/// started after this inherit the new limit.
-fn allow_many_connections(count: usize) {
-    let limit = getrlimit(Resource::Nofile);
-    let needed = count as u64 + 500;
-    if limit.current.is_some_and(|current| current < needed) {
-        let raised = Rlimit {
-            current: Some(needed),
-            maximum: limit.maximum,
-        };
-        setrlimit(Resource::Nofile, raised)
-            .expect("the system allows enough open files for this test");
-    }
-}
 
 /// Opens `count` polls, half of them of an item, half of a range, and waits until the node counts
 /// them all.
@@ -57,7 +41,6 @@ fn open_polls(node: &Node, client: &Client, count: usize) -> Vec<Connection> {
 #[ignore = "slow: run `.ci/run`"]
 fn a_thousand_polls_whose_clients_hang_up_are_gone_within_five_seconds_with_their_memory() {
     let count = rounds("DROPPED_POLLS", 1000);
-    allow_many_connections(count);
     let node = Node::fresh(&[]);
     let client = node.client();
     // The first rounds fill the allocator's pools. The last round must fit in them.

@@ -9,7 +9,6 @@ pub(crate) use attack::Attack;
 use crate::{Options, node};
 use clap::ValueEnum;
 use crowd::Crowd;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::BufRead;
@@ -38,15 +37,6 @@ struct Experience {
 
 /// Prints a row for each attack. Each has new nodes.
 pub(crate) fn print(options: &Options) {
-    let files = getrlimit(Resource::Nofile);
-    setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: files.maximum,
-            ..files
-        },
-    )
-    .expect("a soft limit can be raised");
     println!(
         "| attack | connections | victim's requests | failed | p50 ms | p99 ms | slowest ms | honest p99 ms \
          | p99 ÷ honest | answers to the attacker |\n|---|---|---|---|---|---|---|---|---|---|"

@@ -1,6 +1,7 @@
 //! Child processes. No process outlives its test, however the test ends.
 
 use crate::wait::{TIMEOUT, poll};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -32,6 +33,7 @@ impl Process {
 
     /// Starts a process with the streams that `command` names.
     pub fn spawn(command: &mut Command) -> Process {
+        allow_many_connections();
         let child = command
             .spawn()
             .unwrap_or_else(|error| panic!("{:?}: {error}", command.get_program()));
@@ -99,8 +101,23 @@ impl Process {
         self.child.try_wait().expect("the process can be asked")
     }
 
+    /// Whether the thread that writes a node's log runs, or waits for a processor or the disk.
+    fn is_logging(&self) -> bool {
+        let Ok(threads) = fs::read_dir(format!("/proc/{}/task", self.id())) else {
+            return false;
+        };
+        threads
+            .flatten()
+            .filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok())
+            .any(|stat| stat.contains(" (log) R ") || stat.contains(" (log) D "))
+    }
+
     /// The log of this process and of earlier ones with the same file.
+    ///
+    /// A node waits only a second for a line to be written, so on a busy machine a response can
+    /// overtake its line. This waits for such lines.
     pub fn log(&self) -> String {
+        poll(TIMEOUT, PAUSE, || (!self.is_logging()).then_some(()));
         self.log
             .as_ref()
             .and_then(|log| fs::read_to_string(log).ok())
@@ -117,6 +134,19 @@ impl Drop for Process {
         }
         self.kill();
     }
+}
+
+/// Raises this process's limit of open files to the hard limit.
+///
+/// All tests of a program share that limit, which is often 1,024, and several hold hundreds of
+/// connections. If two of those overlapped, any test could fail.
+fn allow_many_connections() {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = Rlimit {
+        current: limit.maximum,
+        ..limit
+    };
+    setrlimit(Resource::Nofile, raised).expect("a soft limit can be raised");
 }
 
 /// The exit code and output of a command. The code is -1 if a signal ended it.
