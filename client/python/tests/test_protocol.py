@@ -324,6 +324,20 @@ class Protocol(unittest.TestCase):
         items = self.enterContext(k2v.Bucket("b", f"http://{self.serve(lambda _: [refusal])}", KEY))["p"]
         self.assertRaisesRegex(k2v.OutcomeUnknown, "within its wait.*no clock", k2v.Queue(items).take, wait=0)
 
+    @mock.patch("troupe_k2v._limits.WAIT_GRACE", 4)
+    def test_a_wait_that_ends_within_a_request_names_the_refusal_before_it(self) -> None:
+        refusal = b'HTTP/1.1 503 No\r\nconnection: close\r\n\r\n{"code": "ServiceUnavailable", "message": "no clock"}'
+        requests, is_over = itertools.count(), threading.Event()
+
+        def refuse_and_then_hang(_: bytes) -> list[bytes]:
+            if next(requests) > 0:
+                is_over.wait()
+            return [refusal]
+
+        items = self.enterContext(k2v.Bucket("b", f"http://{self.serve(refuse_and_then_hang)}", KEY))["p"]
+        self.addCleanup(is_over.set)
+        self.assertRaisesRegex(k2v.OutcomeUnknown, "within its wait.*no clock", k2v.Queue(items).take, wait=0)
+
     def test_a_missing_variable_is_named(self) -> None:
         with mock.patch.dict(os.environ, {"K2V_URL": "", "K2V_ENDPOINT": " "}):
             self.assertRaisesRegex(k2v.InvalidRequest, "K2V_ENDPOINT", k2v.Bucket.from_env)

@@ -152,7 +152,9 @@ def bounded(
                 except OSError as error:
                     if isinstance(effect, Admit):
                         break
-                    failure = error
+                    # A timeout that the end itself has caused says less than the failure before it.
+                    if not failure or time.monotonic() < ends_at:
+                        failure = error
                     effect = steps.throw(error)
                 else:
                     effect = steps.send(result)
