@@ -718,7 +718,7 @@ const behaviours = {
   },
 
   async lost_answer_is_repeated_only_if_safe(fixture) {
-    const { key, items, losses } = fixture
+    const { items, losses } = fixture
     const { token } = await items.get('a')
     for (const loss of losses) {
       await (await fixture.behind(loss)).insert('a', '1', { token })
@@ -726,10 +726,8 @@ const behaviours = {
       await fails(OutcomeUnknown, async () => (await fixture.behind(loss)).insert('b', '2'))
     }
     // The attempts after the first are certainly not applied, but the first is.
-    const lossy = fixture.open({
-      endpoints: await fixture.faulty(['bad-gateway', ...Array(4).fill('refuse')]),
-    })
-    await fails(OutcomeUnknown, () => lossy.partition(key).insert('a', '3', { token }))
+    const lossy = await fixture.behind('bad-gateway,refuse+')
+    await fails(OutcomeUnknown, () => lossy.insert('a', '3', { token }))
   },
 
   async lost_answer_is_applied_once(fixture) {
@@ -1094,15 +1092,32 @@ const waitingBehaviours = {
 }
 
 /**
+ * Opens a watch at the first node. A client leaves that node if it is slow, so this tries again.
+ * @param {Fixture} fixture
+ * @param {() => void} onInterruption
+ */
+async function watchFirstNode(fixture, onInterruption) {
+  const [first] = fixture.cluster.options.endpoints
+  for (let attempt = 0; attempt < 10; attempt++) {
+    const items = fixture.open().partition(fixture.key)
+    const watch = items.watch({ onInterruption })
+    await untilReady(watch)
+
+    // A presigned URL names the endpoint in use.
+    if ((await items.presign('a')).startsWith(`${first}/`)) return watch
+    await watch.return()
+  }
+  throw new Error(`no watch stays at ${first}`)
+}
+
+/**
  * Counts and watches through the first node while it is killed.
  * @param {Fixture} fixture
  */
 async function killNode(fixture) {
   let [isKilled, interruptions] = [false, 0]
-  const watch = fixture.open().partition(fixture.key).watch({
-    onInterruption: () => interruptions++,
-  })
-  await untilReady(watch)
+  const watch = await watchFirstNode(fixture, () => interruptions++)
+  interruptions = 0
   const killing = fixture.control('/kill').then(() => (isKilled = true))
   const acknowledged = []
   for (let after = 0; after < 3;) {

@@ -38,6 +38,9 @@ async function answeredBy(answer, body, options = {}) {
   }
 }
 
+/** Whether a request only asks if its endpoint answers, in a test that lists no items. */
+const isProbe = (url) => url.searchParams.has('search')
+
 test('signatures are those of the vectors', async () => {
   // K2V does not normalise paths, and always signs the session token.
   const names = readdirSync(VECTORS).filter((name) =>
@@ -210,9 +213,10 @@ test('watches, takes and locks wait for longer than the deadline', async () => {
     ]
   ) {
     const hosts = []
-    const answer = (
-      { host },
-    ) => (hosts.push(host) === 1 ? slowDown('1') : new Response(body, { headers }))
+    const answer = (url) => {
+      if (isProbe(url)) return new Response('', { status: 503 })
+      return hosts.push(url.host) === 1 ? slowDown('1') : new Response(body, { headers })
+    }
     await answeredBy(answer, (kv) => call(kv.partition('p')), { deadlineSeconds: 0.5 })
     assert.deepEqual(hosts.slice(0, 2), ['one', 'one'])
   }
@@ -348,6 +352,7 @@ test('a watch resumes from the last complete event', () => {
   const events =
     ': alive\r\n\r\nevent: ready\r\ndata: {}\r\nid: 1\r\n\r\nid: 2\n\nid: 3\nevent: item\ndata: {"pk'
   const answer = (url, { body }) => {
+    if (isProbe(url)) return new Response('', { status: 503 })
     if (resumed.push([url.host, JSON.parse(body).lastEventId]) === 2) {
       return Response.json({ code: 'AccessDenied' }, { status: 403 })
     }

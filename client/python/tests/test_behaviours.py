@@ -93,6 +93,14 @@ class Awaiting:
         return asyncio.run_coroutine_threadsafe(run(), LOOP).result()
 
 
+def answered(call: Callable[[], T]) -> T:
+    """Repeats a call of a short lease. The lease is also its deadline, which a busy machine may miss."""
+    for _ in range(30):
+        with suppress(k2v.OutcomeUnknown, k2v.Unavailable):
+            return call()
+    return call()
+
+
 def plain(method: str, url: str, body: bytes | None = None) -> str:
     with PLAIN.open(request.Request(url, body, {"accept": "*/*"}, method=method)) as response:
         return str(response.read().decode())
@@ -286,7 +294,7 @@ class Behaviours(ClusterTest):
         assert old
         with self.assertRaises(k2v.LockLost), other.hold() as new:
             self.assertGreater(new.fence, old.fence)
-            self.assertEqual((old.is_held, old.renew(), old.release()), (False, False, False))
+            self.assertEqual((old.is_held, answered(old.renew), answered(old.release)), (False, False, False))
             self.assertTrue(self.items.delete("lock"))
 
     def test_queue_redelivers_until_acknowledged(self) -> None:
@@ -999,8 +1007,10 @@ class Phase2Kill(ClusterTest):
         cls.acknowledged, killed = [], threading.Event()
         with ThreadPoolExecutor(4) as pool:
             watching = threading.Barrier(3)
-            watchers = [pool.submit(cls.watch, test.open(is_asyncio=a)[test.key], watching) for a in (False, True)]
-            watching.wait()
+            # The watches must open at the first node, even if it is slow.
+            with mock.patch.multiple("troupe_k2v._limits", SILENCE_MAX=30, CONNECT_TIMEOUT=30):
+                watchers = [pool.submit(cls.watch, test.open(is_asyncio=a)[test.key], watching) for a in (False, True)]
+                watching.wait()
             counters = [pool.submit(cls.count, client, killed) for client in clients]
             control("/kill")
             killed.set()

@@ -5,6 +5,7 @@ import math
 import os
 import queue
 import resource
+import select
 import socket
 import sqlite3
 import tempfile
@@ -127,7 +128,13 @@ class WithoutANode(unittest.TestCase):
             self.assertRaisesRegex(k2v.Denied, "signed out", copy.sync, timeout)
 
     def test_without_background_a_timeout_ends_the_request(self) -> None:
-        self.assertFalse(self.open(self.file).sync(1))
+        copy = self.open(self.file)
+        # On a busy machine, the timeout may come before the request.
+        for seconds in (1, 4, 16):
+            self.assertFalse(copy.sync(seconds))
+            if select.select([self.silent], [], [], 1)[0]:
+                break
+
         with self.silent.accept()[0] as connection:
             connection.settimeout(WAIT_SECONDS_MAX)
             while connection.recv(4096):

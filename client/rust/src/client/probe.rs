@@ -14,11 +14,11 @@
 //! servers do no harm: an endpoint counts as silent only if another one that was probed later
 //! responds first.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::call::Call;
 use crate::client::K2vClient;

@@ -8,7 +8,7 @@
 //! does not make it healthy again, or else a call could spend all its attempts at a closed port.
 
 use crate::limits::{SURVEY_PAUSE_BASE, SURVEY_PAUSE_MAX};
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// The health of each endpoint, in list order.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use health::Health;
 use http::uri::Scheme;
 use http::{HeaderValue, StatusCode, Uri};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// The endpoints in order of preference, with their health. Clones of a client share this state.
 #[derive(Debug)]

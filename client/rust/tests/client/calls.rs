@@ -10,7 +10,9 @@ use k2v_client::{
 use crate::server::{BUCKET, Fault, KEY, REGION, SECRET, Server};
 
 const SOON: Option<Duration> = Some(Duration::from_secs(1));
-const LATER: Option<Duration> = Some(Duration::from_secs(600));
+
+/// The test's server waits a millisecond for each second.
+const LATER: Option<Duration> = Some(Duration::from_secs(100_000));
 
 #[tokio::test]
 async fn an_item_is_written_read_and_deleted() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use k2v_client::{Bucket, CausalityToken, ClientBuilder, Error, RepeatWrites, RetryPolicy};
 
-use crate::server::{BUCKET, Fault, Server, Store};
+use crate::server::{BUCKET, Fault, Server, Store, hold_clock};
 
 /// Servers that share one store, as a stand-in for a cluster.
 async fn cluster(count: usize) -> (Arc<Store>, Vec<Server>) {
@@ -36,8 +36,9 @@ fn arrived(servers: &[Server]) -> Vec<usize> {
         .collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_first_healthy_endpoint_is_used_and_a_failed_one_avoided() {
+    let _clock = hold_clock();
     let (_, servers) = cluster(3).await;
     let bucket = bucket(&servers);
     bucket.insert_item("p", "s", "v", None).await.unwrap();
@@ -173,8 +174,9 @@ async fn a_poll_leaves_a_server_that_hangs_and_not_one_that_waits() {
     assert_eq!(arrived(&healthy), [3, 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_silent_server_costs_one_call_its_timeout() {
+    let _clock = hold_clock();
     let (_, servers) = cluster(2).await;
     // Less than the second after which the client sends a probe, which this server would answer.
     let brief = Duration::from_millis(500);
@@ -184,8 +186,16 @@ async fn a_silent_server_costs_one_call_its_timeout() {
         .unwrap()
         .bucket(BUCKET);
     bucket.insert_item("p", "s", "v", None).await.unwrap();
+    // An answer at the instant of the next call would count as a sign of life.
+    tokio::time::advance(Duration::from_millis(1)).await;
+
     servers[0].inject(&[Fault::Stall]);
-    bucket.read_item("p", "s").await.unwrap();
+    let (read, ()) = tokio::join!(bucket.read_item("p", "s"), async {
+        servers[0].until_in_flight(1).await;
+        tokio::time::advance(brief).await;
+    });
+    read.unwrap();
+
     bucket.read_item("p", "s").await.unwrap();
     assert_eq!(arrived(&servers), [2, 2]);
 }

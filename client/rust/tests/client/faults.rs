@@ -10,7 +10,7 @@ use k2v_client::{
 };
 use tokio::net::TcpListener;
 
-use crate::server::{BUCKET, Fault, KEY, REGION, SECRET, Server};
+use crate::server::{BUCKET, Fault, KEY, REGION, SECRET, Server, hold_clock};
 
 /// The number of attempts per call.
 const ALL: usize = limits::ATTEMPTS_MAX as usize;
@@ -226,8 +226,9 @@ async fn a_repeated_insert_is_shown_once_and_cleared_by_the_next_write() {
     assert_eq!(server.store().read("p", "s").unwrap().writes_kept(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_stays_silent_is_a_timeout() {
+    let _clock = hold_clock();
     let server = Server::start().await;
     let brief = Duration::from_millis(500);
     let bucket = server
@@ -236,7 +237,11 @@ async fn a_server_that_stays_silent_is_a_timeout() {
         .build()
         .unwrap()
         .bucket(BUCKET);
-    let error = check_attempts(&server, Fault::Stall, bucket.read_item("p", "s"), 1).await;
+    let call = check_attempts(&server, Fault::Stall, bucket.read_item("p", "s"), 1);
+    let (error, ()) = tokio::join!(call, async {
+        server.until_in_flight(1).await;
+        tokio::time::advance(brief).await;
+    });
     assert!(
         matches!(error, Error::Timeout { after } if after == brief),
         "{error:?}"

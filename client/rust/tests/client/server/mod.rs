@@ -275,3 +275,12 @@ async fn serve(
 type Refusal = (u16, &'static str);
 
 const BAD_REQUEST: Refusal = (StatusCode::BAD_REQUEST.as_u16(), "InvalidRequest");
+
+/// While the result lives, a paused clock moves only when the test advances it. So no timeout and
+/// no probe depends on the speed of the machine.
+pub(crate) fn hold_clock() -> std::sync::mpsc::Sender<()> {
+    let (held, released) = std::sync::mpsc::channel();
+    // Tokio skips no time while a blocking task runs.
+    tokio::task::spawn_blocking(move || _ = released.recv());
+    held
+}
