@@ -132,11 +132,13 @@ fn a_poll_receives_the_expiry_once_and_not_before_its_second() {
         .expect(200)
         .json();
 
-    let woken = client.call(
-        client
-            .poll_request(&pk, &sk, &live.token, "600")
-            .with("accept", "application/json"),
-    );
+    let woken = client
+        .call(
+            client
+                .poll_request(&pk, &sk, &live.token, "600")
+                .with("accept", "application/json"),
+        )
+        .expect(200);
     assert!(Item::of_answer(&woken).holds(&[None]), "{woken}");
     assert!(now_s() >= at);
     client.poll(&pk, &sk, &woken.token(), "1").expect(304);

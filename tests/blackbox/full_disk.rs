@@ -15,7 +15,7 @@ const VALUE_BYTES: usize = 20_000;
 fn fill_up(client: &Client, pk: &str) -> usize {
     let value = vec![b'v'; VALUE_BYTES];
     for i in 0..100_000 {
-        let answer = client.put(pk, &format!("{i:06}"), None, &value);
+        let answer = client.put(pk, &format!("{i:06}"), None, &value).settled();
         if answer.status != 204 {
             let message = check_error(&answer, 507, "InsufficientStorage");
             assert!(!message.is_empty());

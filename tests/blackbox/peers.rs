@@ -1,12 +1,13 @@
 //! Several processes that find each other.
 
+use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 use troupe_harness::memory::{Watch, anonymous_kib};
 use troupe_harness::{
     Config, Credentials, Home, Node, PROVISIONED, RPC_SECRET, free_address, promised,
-    wait_for_status, wait_until,
+    wait_for_status, wait_until, wait_within,
 };
 
 /// A node and its RPC address.
@@ -165,7 +166,22 @@ fn a_command_at_one_node_takes_effect_at_all_nodes() {
     for id in &ids {
         tell(1, &["layout", "assign", id, "-z", "dc1", "-c", "1G"]);
     }
+
+    // A command returns before its result has reached every node, so the next one waits for it.
+    let reaches = |at: usize, call: &str, is_known: &dyn Fn(&Value) -> bool| {
+        wait_within(promised(Duration::from_secs(2)), call, || {
+            let known = members[at].node.admin().get(call, &[]).expect(200).json();
+            is_known(&known).then_some(()).ok_or(known.to_string())
+        });
+    };
+    reaches(2, "/v2/GetClusterLayout", &|layout| {
+        layout["stagedRoleChanges"][2].is_object()
+    });
     tell(2, &["layout", "apply", "--version", "1"]);
+    for at in 0..members.len() {
+        reaches(at, "/v2/GetClusterLayout", &|layout| layout["version"] == 1);
+    }
+
     tell(0, &["bucket", "create", "photos"]);
     let made = tell(1, &["key", "create", "app"]);
     let field = |name: &str| {
@@ -176,6 +192,10 @@ fn a_command_at_one_node_takes_effect_at_all_nodes() {
         line.rsplit(' ').next().expect("a value").to_owned()
     };
     let key = Credentials::new(&field("Key ID:"), &field("Secret key:"));
+
+    reaches(2, "/v2/ListKeys", &|keys| keys[0]["name"] == "app");
+    // The next answer counts what the bucket holds, which takes a quorum of every shard.
+    members[2].node.admin().bucket_id("photos");
     tell(
         2,
         &[

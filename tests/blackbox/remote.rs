@@ -64,7 +64,7 @@ fn commands_work_through_the_admin_port_or_say_why_not() {
     let mut remote = Workstation::with_scope(&node, "*");
     for line in [
         "stats",
-        "healthcheck",
+        "healthcheck --wait 2m",
         "worker list",
         "layout show",
         "repair tables",

@@ -9,6 +9,7 @@ use troupe_harness::flood::{self, Windowless};
 use troupe_harness::tls::{self, Signed};
 use troupe_harness::{
     Client, Connection, Credentials, Home, Node, Request, Signing, bystander, check_error,
+    wait_for_status,
 };
 
 const PLACES: usize = 32;
@@ -180,8 +181,11 @@ fn probes_are_answered_before_their_bodies_and_beside_a_flood() {
     let probe = |path| Request::new("GET", path, "").with("host", "node");
     let addr = node.admin_addr();
     for path in ["/livez", "/readyz", "/health"] {
-        let unfinished = flood::send(addr, &probe(path).with_body("never").head(), 1).remove(0);
-        Connection::of(unfinished).receive().unwrap().expect(200);
+        // A node whose disk stalls is rightly not ready.
+        wait_for_status(path, 200, || {
+            let unfinished = flood::send(addr, &probe(path).with_body("never").head(), 1).remove(0);
+            Connection::of(unfinished).receive().unwrap()
+        });
     }
     let head = probe("/livez").with_body("never").head();
     newcomers_during("probes with bodies", addr, &probe("/livez"), || {
@@ -272,6 +276,8 @@ fn takes_that_wait_leave_their_key_the_places_to_write() {
     };
     let mut waiting = Vec::new();
     while client.call(take("probe", 0.001)).status == 200 {
+        // The probe may still be counted, and would then pass for the next take.
+        wait_for_pollers(&node, u32::try_from(waiting.len()).unwrap());
         waiting.push(client.begin(take(&waiting.len().to_string(), 600.0)));
         wait_for_pollers(&node, u32::try_from(waiting.len()).unwrap());
     }

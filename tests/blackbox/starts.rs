@@ -31,7 +31,8 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 fn is_written_by_the_node(path: &Path) -> bool {
-    let is_of_the_node = |name: &str| ["incarnation", "last-time", "peers"].contains(&name);
+    let is_of_the_node =
+        |name: &str| ["heartbeat", "incarnation", "last-time", "peers"].contains(&name);
     path.extension().is_some_and(|extension| extension == "mdb")
         || path
             .file_stem()
@@ -199,7 +200,7 @@ fn status_succeeds_once_the_node_answers_and_healthcheck_once_it_serves() {
     let node = Node::server(node.kill(), &Config::new(1), &["--single-node"]);
     let output = node.cli.try_run(&["status"]);
     assert!(!output.text().contains("NO ROLE ASSIGNED"));
-    assert!(node.cli.try_run(&["healthcheck"]).is_success());
+    node.cli.run(&["healthcheck", "--wait", "2m"]);
 }
 
 /// The layout decides the number of copies. A configuration that differs must neither change it nor

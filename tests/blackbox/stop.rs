@@ -190,7 +190,7 @@ fn load_balancers_have_time_to_notice_a_stop_and_a_second_signal_ends_it() {
     let mut node = Node::dev_in(Home::new(), &[("TROUPE_STOP_DELAY_SECONDS", "600")]);
     let admin = node.admin();
     let ready = || admin.get("/readyz", &[]);
-    ready().expect(200);
+    wait_for_status("the node is ready", 200, ready);
     node.process().terminate();
     let refusal = wait_for_status("the node says that it stops", 503, ready);
     assert!(refusal.text().contains("stop"), "{refusal}");

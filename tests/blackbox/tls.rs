@@ -189,7 +189,8 @@ fn unfinished_handshakes_are_shed_for_clients() {
         // sheds that client.
         let serves =
             || connect(secure.k2v, &signed).and_then(|mut client| try_get(&mut client, "/"));
-        let answer = (0..=idle.len()).find_map(|_| serves().ok());
+        let answer =
+            (0..=idle.len()).find_map(|_| serves().ok().filter(|answer| !answer.is_unapplied()));
         answer
             .expect("there are not more idle ones than that")
             .expect(403);

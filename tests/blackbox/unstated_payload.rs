@@ -4,6 +4,7 @@
 use std::time::Duration;
 use troupe_harness::{
     Client, Connection, Credentials, Node, Request, Signing, check_error, shared_node, unique,
+    wait_until,
 };
 
 fn unstated() -> Signing {
@@ -163,12 +164,17 @@ fn unverified_bodies_leave_capacity_for_verified_ones() {
     let mut connections = [(); 3].map(|()| {
         let mut connection = Connection::open(client.addr).unwrap();
         connection.send(&head).unwrap();
-        // The last one is refused while it is still sending.
+        // One is refused, maybe while it is still sending.
         let _ = connection.send(&body);
         connection
     });
+    // It need not be the last, because the node may still be reading the one before.
+    let refused = wait_until("a body is refused", || {
+        let answered = connections.iter().position(|one| !one.is_reusable());
+        answered.ok_or_else(String::new)
+    });
     let message = check_error(
-        &connections[2].receive().unwrap(),
+        &connections[refused].receive().unwrap(),
         503,
         "ServiceUnavailable",
     );
@@ -188,5 +194,9 @@ fn unverified_bodies_leave_capacity_for_verified_ones() {
         .request("POST", None, &[("search", "")])
         .with_body(vec![b' '; 32 << 20]);
     let large = sign(&client, large);
-    check_error(&client.exchange(&large), 400, "InvalidRequest");
+    let answer = wait_until("the budget is released", || {
+        let answer = Connection::open(client.addr).unwrap().call(&large);
+        answer.map_err(|error| error.to_string())?.with_status(400)
+    });
+    check_error(&answer, 400, "InvalidRequest");
 }

@@ -253,14 +253,14 @@ fn a_rolling_restart_while_all_clocks_are_ahead_deletes_nothing_early() {
         clocked.restart(at, AHEAD);
         clocked.cluster.wait_until_served(at);
     }
-    // Once this value is deleted, a pass has run with the clocks of a majority.
-    put(
-        &clocked.cluster.client(2),
-        "short",
-        "expires",
-        now_s() - TTL_S,
-    );
-    clocked.wait_until_deleted(2, 1);
+    // A peer may delete a value first, and pass the deletion on.
+    wait_until("a pass has run with the clocks of a majority", || {
+        let sk = troupe_harness::unique("short");
+        put(&clocked.cluster.client(2), &sk, "expires", now_s() - TTL_S);
+        (clocked.cluster.gauge(2, "expiry_items_total") > 0)
+            .then_some(())
+            .ok_or_else(String::new)
+    });
 
     (0..3).for_each(|at| _ = clocked.set(at, "+0"));
     (0..3).for_each(|at| wait_until_shown(&clocked.cluster.client(at), true));
@@ -683,11 +683,14 @@ fn a_new_cluster_that_was_made_with_a_clock_ahead_locks_nobody_out() {
     let mut clocked = Clocked::start(1);
     clocked.restart(0, "-20m");
     clocked.trust(0);
+    let logged_bytes = clocked.cluster.node(0).log().len();
     clocked.cluster.stop(0);
     crate::new_cluster::revive(&mut clocked.cluster, 0);
 
     clocked.start_with(0, "-20m");
-    wait_for_text("the time has gone back", || clocked.cluster.node(0).log());
+    wait_for_text("the time has gone back", || {
+        clocked.cluster.node(0).log().split_off(logged_bytes)
+    });
     clocked.restart(0, BEHIND);
     wait_for_status("new credentials work", 404, || {
         read_as_user(&clocked.cluster, 0, now_ms() - 13 * 60_000)

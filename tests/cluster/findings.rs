@@ -67,13 +67,19 @@ fn a_full_disk_is_named_everywhere_is_not_sent_repairs_in_vain_and_catches_up() 
         );
         assert_eq!(count(&cluster, at, "disk_full"), 1);
     }
-    let health = cluster
-        .admin(0)
-        .get("/v2/GetClusterHealth", &[])
-        .expect(200)
-        .json();
-    assert_eq!(health["status"], "degraded", "{health}");
-    cluster.command(0, &["healthcheck"]);
+    // No replica is spare, so the cluster is unavailable whenever another one is slow.
+    wait_until("the cluster is degraded, and serves", || {
+        let health = cluster
+            .admin(0)
+            .get("/v2/GetClusterHealth", &[])
+            .expect(200)
+            .json();
+        assert_ne!(health["status"], "healthy", "{health}");
+        let check = cluster.try_command(0, &["healthcheck"]);
+        (health["status"] == "degraded" && check.is_success())
+            .then_some(())
+            .ok_or(format!("{health}, {check:?}"))
+    });
 
     cluster.release_permit();
     // The node fetches single pages at intervals, not everything that is missing.

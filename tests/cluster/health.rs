@@ -149,8 +149,9 @@ fn a_node_is_ready_as_long_as_it_reaches_a_quorum_and_live_in_any_case() {
             Err(health.to_string())
         }
     });
-    cluster.admin(0).get("/readyz", &[]).expect(200);
-    cluster.admin(0).get("/health", &[]).expect(200);
+    // No replica is spare now, so a probe fails whenever the other one is slow.
+    wait_for(&cluster, "/readyz", 200, "when one node is away");
+    wait_for(&cluster, "/health", 200, "when one node is away");
 
     cluster.signal(2, "STOP");
     wait_for(&cluster, "/readyz", 503, "when a second node hangs");
@@ -163,7 +164,7 @@ fn a_node_is_ready_as_long_as_it_reaches_a_quorum_and_live_in_any_case() {
     wait_for(&cluster, "/readyz", 503, "when a second node is killed");
     cluster.start_node(1);
     wait_for(&cluster, "/readyz", 200, "when the first one is back");
-    cluster.admin(0).get("/health", &[]).expect(200);
+    wait_for(&cluster, "/health", 200, "when the first one is back");
 }
 
 #[test]

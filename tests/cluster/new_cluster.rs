@@ -4,7 +4,7 @@ use crate::faults::lose_disk;
 use crate::users::read_as_user;
 use serde_json::json;
 use std::path::Path;
-use troupe_harness::{Cluster, wait_for_text, wait_until};
+use troupe_harness::{Cluster, wait_for_text};
 use troupe_harness::{now_ms, wait_for_status};
 
 const ITEMS: usize = 60;
@@ -77,14 +77,7 @@ fn one_surviving_copy_becomes_a_new_cluster_and_grows_again() {
         cluster.wait_until_served(at);
         crate::faults::wait_until_whole(&cluster, at);
     }
-    wait_until("the older layout has retired", || {
-        let history = cluster.command(0, &["layout", "history"]);
-        if history.contains("draining") {
-            Err(history)
-        } else {
-            Ok(())
-        }
-    });
+    (0..3).for_each(|at| crate::membership::wait_until_settled_at(&cluster, at));
     cluster.kill(0);
     assert_eq!(missing(&cluster, 1), [0_usize; 0]);
     cluster.client(2).put("newer", "sk", None, "x").expect(204);

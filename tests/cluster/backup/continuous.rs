@@ -266,6 +266,8 @@ fn a_node_whose_clock_is_behind_dates_its_backups_by_the_clusters_time() {
     wait_for_text("clock_off", || cluster.try_command(0, &["alarms"]).text());
     let cli = &cluster.members[0].cli;
     let before = text(&repository.run(&cluster.members[1].cli, "create")["time"]);
+    // The first node knows the time only as exactly as its peers' messages are fast.
+    std::thread::sleep(std::time::Duration::from_secs(3));
     fill(&cluster.client(1), "bug", 1, 1, 1);
     let time = text(&repository.run(cli, "create")["time"]);
     assert!(time > before, "{time} {before}");

@@ -35,8 +35,8 @@ fn k2v(machine: &Machine, key: &str, options: &str, target: &str) -> String {
 
 #[test]
 fn the_guides_bring_back_a_partition_a_bucket_and_a_site() {
-    let old = started(7);
-    let new = started(8);
+    let old = started(10);
+    let new = started(11);
     old.run(
         "troupe bucket create data; troupe key create app; troupe bucket allow data --read --write --key app",
     );
