@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
-use troupe_harness::{Client, Home, Node, check_error, wait_for_status};
+use troupe_harness::{Client, Home, Node, check_error, unique, wait_for_status, wait_until};
 
 const VALUE_BYTES: usize = 20_000;
 
@@ -204,15 +204,19 @@ impl SmallDisk {
             .create(true)
             .open(self.at.join("other"))
             .unwrap();
-        // A sync releases blocks that ext4 had set aside for the file's metadata.
-        for _ in 0..3 {
-            while file.write_all(&[1; 4096]).is_ok() {}
-            file.sync_all().unwrap();
-        }
-        assert!(
-            std::fs::create_dir(self.at.join("folder")).is_err(),
-            "a block is left"
-        );
+
+        // A running node frees a block whenever it replaces one of its small files.
+        wait_until("no block is left", || {
+            // A sync releases blocks that ext4 had set aside for the file's metadata.
+            for _ in 0..3 {
+                while file.write_all(&[1; 4096]).is_ok() {}
+                file.sync_all().unwrap();
+            }
+            match std::fs::create_dir(self.at.join(unique("folder"))) {
+                Ok(()) => Err("a folder fits".to_owned()),
+                Err(_) => Ok(()),
+            }
+        });
     }
 }
 
