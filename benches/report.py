@@ -26,7 +26,7 @@ RUN_SECONDS_MAX = 600
 SIZES = {
     "seconds": (0.5, 0.05),
     "rounds": (3, 1),
-    "partitions": (100, 10),
+    "partitions": (200, 10),
     "rest": (2, 0.1),
     "span": (1.5, 0.1),
     "idle": (30, 1),
@@ -77,6 +77,18 @@ def table(output, title):
         if head[0].startswith(title):
             return Table(head, rows)
     raise NoTable(title)
+
+
+def add_best_of_etcd(rates):
+    """Appends etcd's highest rate in each row, and the number of connections that reached it."""
+    titles = (re.fullmatch(r"etcd, (\d+) connections? /s", title) for title in rates.head)
+    connections = {at: title[1] for at, title in enumerate(titles) if title}
+    if not connections:
+        return
+    rates.head += ["etcd /s", "its connections"]
+    for row in rates.rows:
+        best = max(connections, key=lambda at: int(row[at] or 0))
+        row += [row[best], connections[best]]
 
 
 class Section:
@@ -149,7 +161,9 @@ class Section:
 
     def rates(self, arguments):
         rates = table(self.gateway(f"--no-disk-probe --others {arguments}"), "workload")
-        return rates.only("Troupe /s", "p99 ms", "Garage /s", "etcd /s", "Redis /s")
+        add_best_of_etcd(rates)
+        garages = ["Garage, flushing /s", "Garage, no flush /s"]
+        return rates.only("Troupe /s", "p99 ms", *garages, "etcd /s", "its connections", "Redis /s")
 
     def size(self, name):
         return SIZES[name][self.options.smallest]

@@ -30,7 +30,10 @@ pub(crate) enum Api<'s> {
     /// The bare server gets the requests that this node gets.
     Bare(&'s Node),
     Garage(&'s Node),
-    Etcd,
+    /// The calls share this many connections.
+    Etcd {
+        channels: usize,
+    },
     Redis,
 }
 
@@ -58,7 +61,8 @@ impl<'s> Contestant<'s> {
             // It ignores conditions, so its inserts stand for the conditional writes.
             Api::Bare(_) => !workload.is_conditional(),
             Api::Garage(_) => garage::WORKLOADS.contains(&workload),
-            Api::Etcd | Api::Redis => workload.is_compared(),
+            Api::Etcd { channels } => workload.is_compared() && channels <= workload.connections(),
+            Api::Redis => workload.is_compared(),
         }
     }
 
@@ -104,14 +108,18 @@ impl<'s> Contestant<'s> {
             self.server.await_quiet(QUIET_LENGTHS_MAX * load.seconds);
             measured
         });
+        if matches!(self.api, Api::Garage(_)) {
+            // The next contestant's flushes must not wait for what Garage has left unflushed.
+            rustix::fs::sync();
+        }
         Run { load, processor }
     }
 
     fn protocol(&self) -> Protocol {
-        if matches!(self.api, Api::Redis) {
-            Protocol::Resp
-        } else {
-            Protocol::Http
+        match self.api {
+            Api::K2v(_) | Api::Bare(_) | Api::Garage(_) => Protocol::Http,
+            Api::Etcd { channels } => Protocol::Grpc { channels },
+            Api::Redis => Protocol::Resp,
         }
     }
 
@@ -123,8 +131,8 @@ impl<'s> Contestant<'s> {
                     .map(|operation| client.request(&operation, &VALUE))
                     .collect()
             }
-            Api::Etcd => operations
-                .map(|operation| etcd::request(&operation, &VALUE))
+            Api::Etcd { channels } => operations
+                .map(|operation| etcd::request(channels, &operation, &VALUE))
                 .collect(),
             Api::Redis => operations
                 .map(|operation| redis::request(&operation, &VALUE))

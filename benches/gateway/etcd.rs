@@ -1,11 +1,10 @@
-//! etcd through its JSON gateway, with its defaults: synced writes and linearizable reads.
+//! etcd by gRPC, with its defaults: synced writes and linearizable reads.
 
+use crate::grpc::Message;
 use crate::load::ask;
 use crate::response::Protocol;
 use crate::server::{PATIENCE, Server};
 use crate::workload::{Key, Operation};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
@@ -14,6 +13,32 @@ use troupe_harness::{Process, free_address};
 
 pub(crate) const PACKAGE: &str = "etcd-server";
 pub(crate) const PROGRAM: &str = "etcd";
+
+/// etcd's clients multiplex their calls, and the best number of connections depends on the
+/// workload. So each of these is a contestant.
+pub(crate) const CHANNELS: [(&str, usize); 4] = [
+    ("etcd, 1 connection", 1),
+    ("etcd, 4 connections", 4),
+    ("etcd, 16 connections", 16),
+    ("etcd, 64 connections", 64),
+];
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
+const PUT: &str = "/etcdserverpb.KV/Put";
+const TXN: &str = "/etcdserverpb.KV/Txn";
+
+/// The numbers of fields in etcd's `rpc.proto`.
+mod field {
+    pub(super) const KEY: usize = 1;
+    pub(super) const PUT_VALUE: usize = 2;
+    pub(super) const RANGE_END: usize = 2;
+    pub(super) const RANGE_LIMIT: usize = 3;
+    pub(super) const TXN_COMPARE: usize = 1;
+    pub(super) const TXN_SUCCESS: usize = 2;
+    pub(super) const OP_PUT: usize = 2;
+    pub(super) const COMPARE_KEY: usize = 3;
+    pub(super) const COMPARE_VERSION: usize = 4;
+}
 
 /// The largest store that etcd recommends. The batches would fill the default of 2 GiB.
 const QUOTA_BYTES: u64 = 8 << 30;
@@ -74,37 +99,39 @@ pub(crate) fn arguments(
     ]
 }
 
-/// A key is the partition key, a slash and the sort key. A batch is a transaction.
-pub(crate) fn request(operation: &Operation, value: &[u8]) -> Vec<u8> {
-    let name = |key: &Key| STANDARD.encode(format!("{}/{}", key.partition, key.sort));
-    let value = STANDARD.encode(value);
-    let put = |key: &Key| format!(r#"{{"key":"{}","value":"{value}"}}"#, name(key));
-    let step = |key: &Key| format!(r#"{{"requestPut":{}}}"#, put(key));
+/// A key is `namespace/partition key/sort key`, so contestants on one server do not overwrite each
+/// other's items. A batch is a transaction.
+pub(crate) fn request(namespace: usize, operation: &Operation, value: &[u8]) -> Vec<u8> {
+    let name = |key: &Key| format!("{namespace}/{}/{}", key.partition, key.sort).into_bytes();
+    let on_key = |key: &Key| Message::default().bytes(field::KEY, &name(key));
+    let put = |key: &Key| on_key(key).bytes(field::PUT_VALUE, value);
+    let add_put = |transaction: Message, key: &Key| {
+        let step = Message::default().message(field::OP_PUT, &put(key));
+        transaction.message(field::TXN_SUCCESS, &step)
+    };
+
     match operation {
-        Operation::Read(key) => post("kv/range", &format!(r#"{{"key":"{}"}}"#, name(key))),
-        Operation::Insert(key) | Operation::Set(key) => post("kv/put", &put(key)),
+        Operation::Read(key) => on_key(key).into_request(RANGE),
+        Operation::Insert(key) | Operation::Set(key) => put(key).into_request(PUT),
         Operation::Create(key) => {
-            let is_absent = format!(
-                r#"{{"key":"{}","target":"CREATE","createRevision":"0"}}"#,
-                name(key)
-            );
-            post(
-                "kv/txn",
-                &format!(r#"{{"compare":[{is_absent}],"success":[{}]}}"#, step(key)),
-            )
+            // By default, a comparison tests the version for equality.
+            let is_absent = Message::default()
+                .bytes(field::COMPARE_KEY, &name(key))
+                .number(field::COMPARE_VERSION, 0);
+            let transaction = Message::default().message(field::TXN_COMPARE, &is_absent);
+            add_put(transaction, key).into_request(TXN)
         }
-        Operation::Batch(keys) | Operation::SortedBatch(keys) => {
-            let steps: Vec<String> = keys.iter().map(step).collect();
-            post("kv/txn", &format!(r#"{{"success":[{}]}}"#, steps.join(",")))
-        }
+        Operation::Batch(keys) | Operation::SortedBatch(keys) => keys
+            .iter()
+            .fold(Message::default(), add_put)
+            .into_request(TXN),
         Operation::Range(key, limit) => {
             // `0` is the character after the slash.
-            let start = name(key);
-            let end = STANDARD.encode(format!("{}0", key.partition));
-            post(
-                "kv/range",
-                &format!(r#"{{"key":"{start}","range_end":"{end}","limit":{limit}}}"#),
-            )
+            let end = format!("{namespace}/{}0", key.partition);
+            on_key(key)
+                .bytes(field::RANGE_END, end.as_bytes())
+                .number(field::RANGE_LIMIT, *limit)
+                .into_request(RANGE)
         }
         Operation::Replace(_) | Operation::PollItem(_) | Operation::PollRange(_) => {
             unreachable!("etcd runs only the compared workloads")
@@ -124,6 +151,7 @@ pub(crate) fn is_leader(member: SocketAddr) -> bool {
     })
 }
 
+/// A request to the JSON gateway. It serves where no rate is measured.
 pub(crate) fn post(path: &str, body: &str) -> Vec<u8> {
     format!(
         "POST /v3/{path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{body}",

@@ -1,5 +1,4 @@
-//! Garage, with its default engine and `metadata_fsync`: without that setting it acknowledges
-//! writes that it has not synced.
+//! Garage, with its default engine.
 
 use crate::node::Node;
 use crate::server::Server;
@@ -14,6 +13,11 @@ use troupe_harness::{
 };
 
 pub(crate) const PROGRAM: &str = "garage";
+
+/// The contestants, and their `metadata_fsync`. By default, Garage acknowledges writes that it has
+/// not flushed.
+pub(crate) const SETTINGS: [(&str, bool); 2] =
+    [("Garage, flushing", true), ("Garage, no flush", false)];
 
 /// Garage has neither conditions nor transactions.
 pub(crate) const WORKLOADS: [Workload; 7] = [
@@ -39,12 +43,12 @@ pub(crate) fn is_installed() -> bool {
 }
 
 /// Starts a cluster on loopback addresses. The load goes to its first node.
-pub(crate) fn start(nodes: usize, folder: &Path) -> Node {
+pub(crate) fn start(nodes: usize, is_flushing: bool, folder: &Path) -> Node {
     let begun = Instant::now();
     let addresses: Vec<_> = (0..nodes)
         .map(|_| (free_address(), free_address()))
         .collect();
-    let processes = start_nodes(&addresses, folder, |_| {
+    let processes = start_nodes(&addresses, is_flushing, folder, |_| {
         let mut command = unconfigured(PROGRAM.as_ref());
         // By default it logs each request.
         command.env("RUST_LOG", "error").stdout(Stdio::null());
@@ -74,13 +78,14 @@ pub(crate) fn credentials() -> Credentials {
 /// of a node.
 pub(crate) fn start_nodes(
     addresses: &[(SocketAddr, SocketAddr)],
+    is_flushing: bool,
     folder: &Path,
     program: impl Fn(usize) -> Command,
 ) -> Vec<Process> {
     let all = 0..addresses.len();
     let files: Vec<PathBuf> = all
         .clone()
-        .map(|at| configure(at, addresses, folder))
+        .map(|at| configure(at, addresses, is_flushing, folder))
         .collect();
     let command = |at: usize, line: &str| {
         let mut command = program(at);
@@ -121,11 +126,17 @@ pub(crate) fn start_nodes(
     nodes
 }
 
-fn configure(at: usize, addresses: &[(SocketAddr, SocketAddr)], folder: &Path) -> PathBuf {
+fn configure(
+    at: usize,
+    addresses: &[(SocketAddr, SocketAddr)],
+    is_flushing: bool,
+    folder: &Path,
+) -> PathBuf {
     let folder = folder.join(at.to_string());
     let (clients, peers) = addresses[at];
     let text = format!(
-        "metadata_dir = {:?}\ndata_dir = {:?}\nmetadata_fsync = true\nreplication_factor = {}\n\
+        "metadata_dir = {:?}\ndata_dir = {:?}\nmetadata_fsync = {is_flushing}\n\
+         replication_factor = {}\n\
          rpc_secret = '{RPC_SECRET}'\nrpc_bind_addr = '{peers}'\nrpc_public_addr = '{peers}'\n\
          [s3_api]\ns3_region = 'garage'\n[k2v_api]\napi_bind_addr = '{clients}'\n",
         folder.join("meta"),

@@ -1,6 +1,7 @@
 //! A load generator that costs little: one thread, and one request in flight per connection.
 
-use crate::response::{Protocol, Response};
+use crate::grpc::Channel;
+use crate::response::{self, Protocol, Response};
 use crate::server::PATIENCE;
 use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
 
 /// More than most responses.
 const BUFFER_BYTES: usize = 128 << 10;
@@ -71,12 +73,25 @@ pub(crate) struct Failures {
     first: Option<String>,
 }
 
+/// Makes one call at a time. With gRPC, several of these may share a TCP connection.
 pub(crate) struct Connection {
     /// From 0, among the connections of a load.
     pub(crate) number: usize,
-    protocol: Protocol,
-    stream: TcpStream,
+    link: Link,
     buffer: Vec<u8>,
+}
+
+enum Link {
+    /// With the parser of its responses.
+    Own(TcpStream, fn(&[u8]) -> Option<Response<'_>>),
+    Shared(Channel),
+}
+
+/// Opens the connections of one load.
+struct Connector {
+    address: SocketAddr,
+    protocol: Protocol,
+    channels: Vec<OnceCell<Channel>>,
 }
 
 /// What the connections of a load have done.
@@ -135,8 +150,9 @@ impl Load {
             failures,
         };
         runtime().block_on(async {
+            let connector = Connector::new(address, self.protocol);
             let all = join_all((0..self.connections).map(async |number| {
-                if let Err(error) = self.repeat(address, number, operation, &tally).await {
+                if let Err(error) = self.repeat(&connector, number, operation, &tally).await {
                     tally.failures.borrow_mut().add(error.to_string());
                 }
             }));
@@ -154,12 +170,12 @@ impl Load {
 
     async fn repeat(
         self,
-        address: SocketAddr,
+        connector: &Connector,
         number: usize,
         operation: &impl AsyncFn(&mut Connection) -> Result<(), Uncounted>,
         tally: &Tally,
     ) -> io::Result<()> {
-        let mut connection = Connection::open(address, self.protocol, number).await?;
+        let mut connection = connector.open(number).await?;
         loop {
             let started = Instant::now();
             if started >= tally.end {
@@ -219,7 +235,8 @@ pub(crate) fn ask(
     request: &[u8],
 ) -> Result<String, Uncounted> {
     runtime().block_on(async {
-        let mut connection = Connection::open(address, protocol, 0)
+        let mut connection = Connector::new(address, protocol)
+            .open(0)
             .await
             .map_err(Uncounted::Broken)?;
         let answered = tokio::time::timeout(PATIENCE, connection.call(request, 0)).await;
@@ -245,25 +262,7 @@ impl Connection {
         request: &[u8],
         body_bytes_min: usize,
     ) -> Result<Response<'_>, Uncounted> {
-        self.stream
-            .write_all(request)
-            .await
-            .map_err(Uncounted::Broken)?;
-        self.buffer.clear();
-        let (head_bytes, is_success) = loop {
-            if self
-                .stream
-                .read_buf(&mut self.buffer)
-                .await
-                .map_err(Uncounted::Broken)?
-                == 0
-            {
-                return Err(Uncounted::Broken(io::ErrorKind::UnexpectedEof.into()));
-            }
-            if let Some(response) = self.protocol.parse(&self.buffer) {
-                break (response.head.len(), response.is_success);
-            }
-        };
+        let (head_bytes, is_success) = self.exchange(request).await.map_err(Uncounted::Broken)?;
         let (head, body) = self.buffer.split_at(head_bytes);
         let head = std::str::from_utf8(head).expect("a head is text");
         if is_success && body.len() >= body_bytes_min {
@@ -280,19 +279,62 @@ impl Connection {
         )))
     }
 
-    async fn open(
-        address: SocketAddr,
-        protocol: Protocol,
-        number: usize,
-    ) -> io::Result<Connection> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
+    /// Reads the response into the buffer. Returns the length of its head, and whether it is a
+    /// success.
+    async fn exchange(&mut self, request: &[u8]) -> io::Result<(usize, bool)> {
+        self.buffer.clear();
+        match &mut self.link {
+            Link::Own(stream, parse) => {
+                stream.write_all(request).await?;
+                while stream.read_buf(&mut self.buffer).await? > 0 {
+                    if let Some(response) = parse(&self.buffer) {
+                        return Ok((response.head.len(), response.is_success));
+                    }
+                }
+                Err(io::ErrorKind::UnexpectedEof.into())
+            }
+            Link::Shared(channel) => {
+                let called = channel.call(request, &mut self.buffer).await;
+                called.map(|()| (0, true)).map_err(io::Error::other)
+            }
+        }
+    }
+}
+
+impl Connector {
+    fn new(address: SocketAddr, protocol: Protocol) -> Connector {
+        let channels = match protocol {
+            Protocol::Grpc { channels } => vec![OnceCell::new(); channels],
+            Protocol::Http | Protocol::Resp => Vec::new(),
+        };
+        Connector {
+            address,
+            protocol,
+            channels,
+        }
+    }
+
+    async fn open(&self, number: usize) -> io::Result<Connection> {
+        let link = match self.protocol {
+            Protocol::Http => Link::Own(self.connect().await?, response::http),
+            Protocol::Resp => Link::Own(self.connect().await?, response::resp),
+            Protocol::Grpc { channels } => {
+                let open = || async { Channel::open(self.connect().await?).await };
+                let channel = self.channels[number % channels].get_or_try_init(open);
+                Link::Shared(channel.await?.clone())
+            }
+        };
         Ok(Connection {
             number,
-            protocol,
-            stream,
+            link,
             buffer: Vec::with_capacity(BUFFER_BYTES),
         })
+    }
+
+    async fn connect(&self) -> io::Result<TcpStream> {
+        let stream = TcpStream::connect(self.address).await?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
     }
 }
 

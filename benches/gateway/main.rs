@@ -21,10 +21,12 @@ mod etcd;
 mod files;
 mod footprint;
 mod garage;
+mod grpc;
 mod idle;
 mod k2v;
 mod load;
 mod node;
+mod others;
 mod polls;
 mod postgres;
 mod redis;
@@ -46,8 +48,8 @@ use cleanup::Cleanup;
 use contestant::{Api, Contestant};
 use load::Load;
 use node::Node;
+use others::Others;
 use response::Protocol;
-use server::Server;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -378,17 +380,7 @@ fn compare(options: &Options, folder: &Path) {
             node::start(Home::for_build(&options.program)),
         ));
     }
-    let others = if options.has_others {
-        start_others(options, folder)
-    } else {
-        Vec::new()
-    };
-    let garage = (options.has_others && garage::is_installed()).then(|| {
-        garage::start(
-            options.cluster.map_or(1, NonZeroUsize::get),
-            &folder.join("garage"),
-        )
-    });
+    let others = options.has_others.then(|| Others::start(options, folder));
     let bare = bare::start(folder);
 
     let mut contestants = vec![
@@ -404,16 +396,7 @@ fn compare(options: &Options, folder: &Path) {
             .iter()
             .map(|(name, node)| Contestant::of_node(name, node)),
     );
-    contestants.extend(garage.iter().map(|node| Contestant {
-        name: "Garage",
-        server: &node.server,
-        api: Api::Garage(node),
-    }));
-    contestants.extend(others.iter().map(|(name, api, server)| Contestant {
-        name,
-        server,
-        api: *api,
-    }));
+    contestants.extend(others.iter().flat_map(Others::contestants));
     if options.includes(idle::NAME) {
         idle::print(options, &contestants);
     }
@@ -422,22 +405,4 @@ fn compare(options: &Options, folder: &Path) {
         deletions::print(options, &own);
     }
     transactions::print(options, &own);
-}
-
-/// Starts those of etcd and Redis that are installed or can be.
-fn start_others(options: &Options, folder: &Path) -> Vec<(&'static str, Api<'static>, Server)> {
-    let mut others = Vec::new();
-    if debian::provide(etcd::PACKAGE, etcd::PROGRAM) {
-        let members = options.cluster.map_or(1, NonZeroUsize::get);
-        others.push((
-            "etcd",
-            Api::Etcd,
-            etcd::start(members, &folder.join("etcd")).expect("etcd starts"),
-        ));
-    }
-    // Redis acknowledges a write before its replicas have it, so its cluster is no comparison.
-    if options.is_single() && debian::provide(redis::PACKAGE, redis::PROGRAM) {
-        others.push(("Redis", Api::Redis, redis::start(&folder.join("redis"))));
-    }
-    others
 }

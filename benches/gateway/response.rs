@@ -7,24 +7,18 @@ pub(crate) enum Protocol {
     Http,
     /// Redis' protocol.
     Resp,
+    /// The calls of a load are spread over this many TCP connections.
+    Grpc {
+        channels: usize,
+    },
 }
 
 pub(crate) struct Response<'b> {
-    /// HTTP's status line and headers, or the first line of RESP.
+    /// HTTP's status line and headers, or the first line of RESP. Empty for gRPC.
     pub(crate) head: &'b str,
     /// A chunked body includes its framing.
     pub(crate) body: &'b [u8],
     pub(crate) is_success: bool,
-}
-
-impl Protocol {
-    /// `None` until `bytes` hold the whole response.
-    pub(crate) fn parse(self, bytes: &[u8]) -> Option<Response<'_>> {
-        match self {
-            Protocol::Http => http(bytes),
-            Protocol::Resp => resp(bytes),
-        }
-    }
 }
 
 /// The value of a header. `name` is in lower case.
@@ -36,7 +30,8 @@ pub(crate) fn header<'h>(head: &'h str, name: &str) -> Option<&'h str> {
     })
 }
 
-fn http(bytes: &[u8]) -> Option<Response<'_>> {
+/// `None` until `bytes` hold the whole response.
+pub(crate) fn http(bytes: &[u8]) -> Option<Response<'_>> {
     let (head, body) = split_after(bytes, b"\r\n\r\n")?;
     let is_success = head.starts_with("HTTP/1.1 20");
     let is_whole = head.starts_with("HTTP/1.1 204")
@@ -54,7 +49,8 @@ fn http(bytes: &[u8]) -> Option<Response<'_>> {
     })
 }
 
-fn resp(bytes: &[u8]) -> Option<Response<'_>> {
+/// `None` until `bytes` hold the whole response.
+pub(crate) fn resp(bytes: &[u8]) -> Option<Response<'_>> {
     after_value(bytes)?;
     let (head, body) = split_after(bytes, b"\r\n")?;
     // `$-1` is the answer to a read of a missing key, and to a refused `SET NX`.

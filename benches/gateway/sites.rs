@@ -205,7 +205,7 @@ fn woken_after(write: impl FnOnce() + Send, wait: impl FnOnce()) -> Duration {
 /// The column of Troupe or of Garage.
 fn measure_k2v(options: &Options, network: &Network, program: &Path, folder: &Path) -> Vec<String> {
     let credentials = garage::credentials();
-    let _nodes = garage::start_nodes(&addresses(network), folder, |site| {
+    let _nodes = garage::start_nodes(&addresses(network), true, folder, |site| {
         at_site(network, site, program)
     });
     let client = |site| {

@@ -7,9 +7,15 @@ import sys
 from pathlib import Path
 
 PANELS = {"one": "One node", "three": "Three nodes"}
-WORKLOADS = {"read": "read", "insert": "insert", "range": "read 100 items"}
-COLOURS = {"Troupe": "#4353d9", "Garage": "#3f9d6b", "etcd": "#8b949e", "Redis": "#d9904a"}
-WIDTH, TOP, LEFT, PANEL_WIDTH, BAR_WIDTH_MAX, BAR_HEIGHT, GAP = 780, 88, 190, 295, 220, 18, 16
+WORKLOADS = {"read": "read", "insert": "insert", "set": "set", "range": "read 100 items"}
+COLOURS = {
+    "Troupe": "#4353d9",
+    "Garage, flushing": "#3f9d6b",
+    "Garage, no flush": "#9fceb5",
+    "etcd": "#8b949e",
+    "Redis": "#d9904a",
+}
+WIDTH, TOP, LEFT, PANEL_WIDTH, BAR_WIDTH_MAX, BAR_HEIGHT, GAP = 800, 106, 210, 295, 220, 18, 16
 GROUP_HEIGHT = BAR_HEIGHT * len(COLOURS) + GAP
 HEIGHT = TOP + GROUP_HEIGHT * len(WORKLOADS)
 
@@ -28,16 +34,17 @@ def text(x, y, content, attributes=""):
 
 page = Path(sys.argv[1] if sys.argv[1:] else Path(__file__).parent.parent / "design/performance.md").read_text()
 panels = {title: rates(page, section) for section, title in PANELS.items()}
-fastest = max(1, *(rate for panel in panels.values() for rate in panel.values()))
 print(f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{HEIGHT}" viewBox="0 0 {WIDTH} {HEIGHT}"')
 print('     font-family="sans-serif" font-size="13" fill="#1f2328">')
 print(f'<rect width="{WIDTH}" height="{HEIGHT}" rx="6" fill="#fff"/>')
 text(16, 26, "Requests a second", ' font-size="15" font-weight="bold"')
-text(16, 46, "Values of 256 bytes, 64 connections, every write synced to disk. All processes share one machine.")
+text(16, 46, "Values of 256 bytes, 64 calls at a time, all processes on one machine. Each workload has its own scale.")
+text(16, 64, "Writes are flushed, except with Garage's default of no flush. etcd: gRPC, at its best number of connections.")
 for column, title in enumerate(panels):
     text(LEFT + PANEL_WIDTH * column, TOP - 10, title, ' font-weight="bold"')
 for group, (workload, label) in enumerate(WORKLOADS.items()):
     top = TOP + GROUP_HEIGHT * group
+    fastest = max(1, *(panel.get((workload, server), 0) for panel in panels.values() for server in COLOURS))
     text(16, top + 13, label, ' font-weight="bold"')
     for row, (server, colour) in enumerate(COLOURS.items()):
         y = top + BAR_HEIGHT * row
@@ -45,7 +52,8 @@ for group, (workload, label) in enumerate(WORKLOADS.items()):
         for column, panel in enumerate(panels.values()):
             x = LEFT + PANEL_WIDTH * column
             if (rate := panel.get((workload, server))) is None:
-                text(x, y + 13, "not measured", ' fill="#8b949e"')
+                is_missing_call = workload == "set" and server.startswith("Garage")
+                text(x, y + 13, "no such call" if is_missing_call else "not measured", ' fill="#8b949e"')
                 continue
             length = max(1, round(BAR_WIDTH_MAX * rate / fastest))
             print(f'<rect x="{x}" y="{y}" width="{length}" height="{BAR_HEIGHT - 2}" fill="{colour}"/>')

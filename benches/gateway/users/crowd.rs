@@ -2,7 +2,7 @@
 //! beforehand.
 
 use super::{Outcomes, listing, user, watch};
-use crate::response::Protocol;
+use crate::response;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -146,7 +146,7 @@ async fn converse(
             .expect("no connection panics")
             .entry(status)
             .or_default() += 1;
-        while habit != Habit::Busy || Protocol::Http.parse(&answer).is_none() {
+        while habit != Habit::Busy || response::http(&answer).is_none() {
             match habit {
                 Habit::Busy => {}
                 Habit::Watching => answer.clear(),
