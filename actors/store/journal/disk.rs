@@ -1,8 +1,13 @@
 //! A journal on a disk.
+//!
+//! The file is kept in the page cache as single pages. Large writes and the kernel's read-ahead
+//! would cache it in large folios, and `/proc/PID/io` charges each append with its whole folio,
+//! although the device writes one page. Dropping the cache is no remedy: an append fills only a
+//! part of a page, so it would have to read that page first.
 
 use super::header::{HEADER_BYTES, JournalHeader};
 use super::{JournalFile, SECTOR_BYTES};
-use rustix::fs::statvfs;
+use rustix::fs::{Advice, fadvise, statvfs};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -17,6 +22,8 @@ const PARTS: u64 = 8;
 /// The smallest journal, enough for a few records.
 const CAPACITY_BYTES_MIN: u64 = 1 << 16;
 
+const PAGE_BYTES: usize = 4096;
+
 #[derive(Debug)]
 pub struct DiskFile(File);
 
@@ -26,11 +33,13 @@ impl DiskFile {
     /// # Errors
     /// The I/O error; [`io::ErrorKind::NotFound`] if there is no journal.
     pub(crate) fn open(dir: &Path) -> io::Result<DiskFile> {
-        File::options()
+        let file = File::options()
             .read(true)
             .write(true)
-            .open(dir.join(NAME))
-            .map(DiskFile)
+            .open(dir.join(NAME))?;
+        // No read-ahead: the replay asks for large pieces itself. The advice is optional.
+        let _ = fadvise(&file, 0, None, Advice::Random);
+        Ok(DiskFile(file))
     }
 
     /// Creates a journal in `dir`, replacing any existing file, and allocates its space.
@@ -46,7 +55,7 @@ impl DiskFile {
             .open(dir.join(NAME))?;
         // Zeros are written because blocks that are only preallocated need a metadata update on
         // their first write, which slows down each sync.
-        let zeros = vec![0; 1 << 20];
+        let zeros = [0; PAGE_BYTES];
         let mut offset = HEADER_BYTES;
         let end = HEADER_BYTES + header.capacity;
         while offset < end {
@@ -80,5 +89,45 @@ impl JournalFile for DiskFile {
 
     fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::journal::recovery;
+
+    const HEADER: JournalHeader = JournalHeader {
+        environment: 1,
+        capacity: 32 << 20,
+    };
+
+    fn charged_bytes() -> usize {
+        let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        let bytes = io
+            .lines()
+            .find_map(|line| line.strip_prefix("write_bytes: "));
+        bytes.unwrap().parse().unwrap()
+    }
+
+    fn assert_cheap_append_after_replay(file: &DiskFile) {
+        recovery::scan(file, HEADER.environment, HEADER.capacity).unwrap();
+        let before = charged_bytes();
+        file.write_at(&[1; SECTOR_BYTES], 20 << 20).unwrap();
+        let charged = charged_bytes() - before;
+        // Some machines have pages of 64 KiB, and the inode may be charged too.
+        assert!((1..=128 << 10).contains(&charged), "{charged} bytes");
+        file.sync().unwrap();
+    }
+
+    #[test]
+    #[ignore = "needs ext4 or XFS"]
+    fn an_append_is_not_charged_with_a_large_folio_also_after_a_reboot() {
+        let dir = tempfile::tempdir().unwrap();
+        let created = DiskFile::create(dir.path(), HEADER).unwrap();
+        assert_cheap_append_after_replay(&created);
+
+        fadvise(&created.0, 0, None, Advice::DontNeed).unwrap();
+        assert_cheap_append_after_replay(&DiskFile::open(dir.path()).unwrap());
     }
 }
