@@ -1,7 +1,6 @@
 //! Reads this machine's clocks for the engine. Cores take the time as an argument.
 
 use crate::limits::{CLOCK_JUMP_MS_MIN, WALL_MS_MAX};
-use crate::process;
 use arc_swap::ArcSwap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -42,13 +41,6 @@ pub fn monotonic_now() -> Instant {
         return tokio::time::Instant::now().into_std();
     }
     Instant::now()
-}
-
-/// The monotone clock plus all that the process's [`LeaseClock`] takes for suspensions. Compare it
-/// only with itself.
-pub fn lease_now() -> Instant {
-    let slept_ms = process::with(|it| it.lease_clock.get_or_init(LeaseClock::start).slept_ms());
-    monotonic_now() + Duration::from_millis(slept_ms)
 }
 
 /// Ages a permission that must end in time. It takes each leap ahead of the wall clock for a

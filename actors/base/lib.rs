@@ -8,6 +8,7 @@
 //! | [`mod@format`] | the version of all stored and sent formats |
 //! | [`clock`] | this machine's clocks |
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
+//! | [`process`] | the clocks that any code of a process may read without a handle |
 //! | [`mutation`](mod@mutation) | known bugs that tests switch on |
 //! | [`request_context`] | the request that a task works for: its id, its account and its waits |
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |

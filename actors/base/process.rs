@@ -1,20 +1,21 @@
 //! What a process has only once. The simulator runs several nodes on one thread, and gives each a
 //! [`ProcessState`] of its own.
 
-use crate::clock::LeaseClock;
-use crate::cluster_time::ClusterClock;
+use crate::clock::{LeaseClock, WallMs, monotonic_now, wall_now};
+use crate::cluster_time::{ClusterClock, ClusterTime};
 use crate::ids::ShardIndex;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::{LazyLock, OnceLock};
+use std::time::{Duration, Instant};
 
 /// The clocks that any code may read without a handle.
 #[derive(Debug, Default)]
 pub struct ProcessState {
-    pub(crate) lease_clock: OnceLock<LeaseClock>,
+    lease_clock: OnceLock<LeaseClock>,
     /// Set if the process runs a node.
-    pub(crate) cluster_clock: OnceLock<ClusterClock>,
+    cluster_clock: OnceLock<ClusterClock>,
     /// See [`used_shards`].
     used_shards: Option<Vec<ShardIndex>>,
 }
@@ -42,6 +43,28 @@ pub fn simulate(state: Rc<ProcessState>) {
     SIMULATED.set(Some(state));
 }
 
+/// The monotone clock plus all that the process's [`LeaseClock`] takes for suspensions. Compare it
+/// only with itself.
+pub fn lease_now() -> Instant {
+    let slept_ms = with(|it| it.lease_clock.get_or_init(LeaseClock::start).slept_ms());
+    monotonic_now() + Duration::from_millis(slept_ms)
+}
+
+/// The cluster's time. In a process that runs no node, it is the wall clock.
+pub fn cluster_time() -> ClusterTime {
+    with(|it| it.cluster_clock.get().map(ClusterClock::now)).unwrap_or_else(|| wall_now().into())
+}
+
+/// [`ClusterTime::estimate`]. It may be far too early: see [`ClusterTime::current`].
+pub fn cluster_now() -> WallMs {
+    cluster_time().estimate
+}
+
+/// Makes `clock` the one behind [`cluster_time`], unless the process has one.
+pub fn install_clock(clock: ClusterClock) {
+    with(|it| _ = it.cluster_clock.set(clock));
+}
+
 /// The shards that background work has to visit, ascending. In a real process these are all. The
 /// simulator leaves out those that stay empty, which would take most of its processor time.
 pub fn used_shards() -> Vec<ShardIndex> {
@@ -53,7 +76,7 @@ pub fn is_simulated() -> bool {
     cfg!(debug_assertions) && SIMULATED.with_borrow(Option::is_some)
 }
 
-pub(crate) fn with<T>(read: impl FnOnce(&ProcessState) -> T) -> T {
+fn with<T>(read: impl FnOnce(&ProcessState) -> T) -> T {
     if cfg!(debug_assertions)
         && let Some(state) = SIMULATED.with_borrow(Option::clone)
     {

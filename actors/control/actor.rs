@@ -18,12 +18,12 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use troupe_base::change_signal::{ChangeListener, ChangeSignal};
 use troupe_base::clock::LeaseClock;
-use troupe_base::cluster_time::cluster_time;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{
     CONTROL_EXCHANGE_MS, CONTROL_INBOX_MAX, CONTROL_TICK_MS, CONTROL_WAKING_MS,
 };
+use troupe_base::process::cluster_time;
 use troupe_store::Write;
 use troupe_store::lane::{LaneHandle, Owner, PersistError};
 use troupe_transport::{PeerService, Peers, Refusal, Subsystem};

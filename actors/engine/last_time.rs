@@ -15,6 +15,7 @@ use troupe_base::blocking;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterClock, SavedTime};
 use troupe_base::limits::CLOCK_SAVE_INTERVAL_MS;
+use troupe_base::process::install_clock;
 use troupe_base::whole_file::WholeFile;
 
 pub const FILE: &str = "last-time";
@@ -28,7 +29,7 @@ pub fn resumed_clock(metadata_dir: &Path) -> ClusterClock {
     if let Some(saved) = read(metadata_dir) {
         clock.resume(saved);
     }
-    clock.install();
+    install_clock(clock.clone());
     clock
 }
 

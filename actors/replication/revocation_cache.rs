@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
-use troupe_base::clock::lease_now;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{CUT_OFF_AFTER_MS, REVOCATION_USERS_MAX};
 use troupe_base::mutation;
+use troupe_base::process::lease_now;
 use troupe_control::{KeyId, Revocation};
 use troupe_quorum::ReadError;
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::process::cluster_now;
 use troupe_control::{Command, ControlError};
 
 /// An authorised call.

@@ -2,7 +2,7 @@
 
 use super::error::AdminError;
 use jiff::Timestamp;
-use troupe_base::cluster_time::cluster_time;
+use troupe_base::process::cluster_time;
 
 /// Formats milliseconds since 1970 as RFC 3339. Times beyond the format's range are clamped to its
 /// maximum.

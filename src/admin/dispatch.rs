@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
 use troupe_base::account::Account;
-use troupe_base::cluster_time::{cluster_now, cluster_time};
+use troupe_base::process::{cluster_now, cluster_time};
 use troupe_garage::TROUPE_HEADER;
 use troupe_gateway::edge;
 use troupe_gateway::edge::{PROBES, Purpose, ShareUsedUp};

@@ -3,9 +3,9 @@
 use super::model::GetClusterHealthResponse;
 use super::{Admin, ShardAvailability};
 use std::collections::BTreeSet;
-use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
+use troupe_base::process::cluster_time;
 use troupe_control::layout::{LayoutParameters, LayoutVersion};
 use troupe_transport::{DiskState, Goodbye};
 

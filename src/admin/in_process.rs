@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
 use troupe_base::account::Account;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::process::cluster_now;
 use troupe_gateway::edge::{self, Purpose, ShareUsedUp};
 
 /// Makes calls on behalf of a login. Each call looks up the login's token again.

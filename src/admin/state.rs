@@ -9,7 +9,7 @@ use super::tickets::Tickets;
 use actix_web::HttpRequest;
 use actix_web::http::header::HeaderMap;
 use std::sync::Arc;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::process::cluster_now;
 use troupe_control::Control;
 use troupe_garage::GarageService;
 use troupe_gateway::edge;

@@ -215,7 +215,7 @@ fn warn_of_changes(control: &Control, defaults: &Defaults) {
         None => {
             log::warn!("the default key {id} was deleted and is not made again: give another id");
         }
-        Some(key) if key.is_expired(troupe_base::cluster_time::cluster_now().0) => {
+        Some(key) if key.is_expired(troupe_base::process::cluster_now().0) => {
             log::warn!("the default key {id} has expired: `troupe key set {id} --never-expires`");
         }
         Some(_) => {}
@@ -234,7 +234,7 @@ pub(crate) async fn development(
     key: &FreeText,
 ) -> Result<Credentials, ProvisionError> {
     let snapshot = control.snapshot();
-    let usable = |key: &&AccessKey| !key.is_expired(troupe_base::cluster_time::cluster_now().0);
+    let usable = |key: &&AccessKey| !key.is_expired(troupe_base::process::cluster_now().0);
     let known = snapshot
         .keys()
         .into_iter()

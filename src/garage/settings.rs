@@ -11,7 +11,7 @@ use crate::report::SyncReport;
 use crate::service::{Baseline, Request, TroupeAccess};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::process::cluster_now;
 use troupe_control::{CorsRule, KeyId};
 
 /// The prefix of the name of the key that an import creates for itself. That key is meant to

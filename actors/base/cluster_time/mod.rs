@@ -15,21 +15,9 @@ pub use self::own::{ClockDoubt, ClockReading, SavedTime};
 
 use super::clock::{WallMs, monotonic_now, wall_now};
 use super::ids::NodeId;
-use super::process;
 use arc_swap::ArcSwap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
-
-/// The cluster's time. In a process that runs no node, it is the wall clock.
-pub fn cluster_time() -> ClusterTime {
-    process::with(|it| it.cluster_clock.get().map(ClusterClock::now))
-        .unwrap_or_else(|| wall_now().into())
-}
-
-/// [`ClusterTime::estimate`]. It may be far too early: see [`ClusterTime::current`].
-pub fn cluster_now() -> WallMs {
-    cluster_time().estimate
-}
 
 /// Tells the cluster's time without a lock. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -57,11 +45,6 @@ impl ClusterClock {
                 estimate,
             }),
         }
-    }
-
-    /// Makes this the clock behind [`cluster_time`], unless the process has one.
-    pub fn install(&self) {
-        process::with(|it| _ = it.cluster_clock.set(self.clone()));
     }
 
     pub fn now(&self) -> ClusterTime {

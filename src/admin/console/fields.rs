@@ -8,7 +8,7 @@ use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::process::cluster_now;
 use troupe_gateway::http::ApiError;
 
 /// The path of the first page, and the prefix of all others.

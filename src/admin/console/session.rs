@@ -10,9 +10,8 @@ use actix_web::http::header::{COOKIE, HOST, HeaderValue, ORIGIN};
 use actix_web::http::uri::Authority;
 use actix_web::{HttpRequest, web};
 use std::sync::Arc;
-use troupe_base::clock::lease_now;
-use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::NodeId;
+use troupe_base::process::{cluster_now, lease_now};
 
 pub(super) struct Sessions {
     pub(super) tickets: Tickets<Session>,

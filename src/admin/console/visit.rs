@@ -10,8 +10,8 @@ use actix_web::http::{Method, StatusCode};
 use std::cell::OnceCell;
 use subtle::ConstantTimeEq;
 use troupe_audit::AuditLine;
-use troupe_base::clock::lease_now;
 use troupe_base::ids::{Partition, PartitionKey};
+use troupe_base::process::lease_now;
 use troupe_gateway::metrics::top::partition_digest;
 
 /// The script sends this header with its requests.

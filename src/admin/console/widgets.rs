@@ -7,7 +7,7 @@ use crate::CallFailure;
 use actix_web::http::StatusCode;
 use jiff::Timestamp;
 use maud::{Markup, PreEscaped, html};
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::process::cluster_now;
 use troupe_config::{Bytes, duration};
 
 /// The meaning of a colour.

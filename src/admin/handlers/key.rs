@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 use tokio::time::timeout;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::{BucketId, PartitionKey};
+use troupe_base::process::cluster_time;
 use troupe_control::{
     AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Permissions,
     Revocation, SecretKey,

@@ -12,9 +12,9 @@ use crate::model::{
 };
 use crate::{Admin, search};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
+use troupe_base::process::cluster_time;
 use troupe_config::Bytes;
 use troupe_control::layout::{
     Layout, LayoutParameters, LayoutVersion, NodeRole, ParameterChanges, StagedRole,

@@ -8,7 +8,7 @@ use crate::{Admin, findings};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
 use serde_json::Value;
-use troupe_base::cluster_time::{cluster_now, cluster_time};
+use troupe_base::process::{cluster_now, cluster_time};
 use troupe_gateway::http::k2v;
 use troupe_gateway::metrics::Exposition;
 

@@ -11,7 +11,8 @@ use crate::model::{
 use crate::tickets::random_secret;
 use crate::{Admin, search};
 use sha2::{Digest, Sha256};
-use troupe_base::clock::{WallMs, lease_now};
+use troupe_base::clock::WallMs;
+use troupe_base::process::lease_now;
 use troupe_control::{AdminToken, AdminTokenId, Command, FreeText};
 
 const NAME_DEFAULT: &str = "Unnamed token";

@@ -17,7 +17,7 @@ use schedule::{Schedule, Subject};
 use std::collections::BTreeMap;
 use std::time::Instant;
 use tokio::time::{sleep, timeout};
-use troupe_base::clock::lease_now;
+use troupe_base::process::lease_now;
 
 /// Keeps keys, buckets, aliases and grants as Garage has them. Any number of followers may run at
 /// once.

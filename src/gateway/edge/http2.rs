@@ -48,7 +48,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use troupe_base::clock::monotonic_now;
-use troupe_base::cluster_time::cluster_now;
+use troupe_base::process::cluster_now;
 
 /// Serves a connection until the client disconnects, or until the server stops and the last
 /// response is sent.

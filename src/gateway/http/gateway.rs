@@ -53,10 +53,10 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use troupe_base::account::processor::in_turns;
 use troupe_base::clock::{monotonic_now, wall_now};
-use troupe_base::cluster_time::{cluster_now, cluster_time};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
 use troupe_base::limits::{CLOCK_OFF_MS, CONDITIONAL_ITEMS_MAX, SORT_KEY_BYTES_MAX};
+use troupe_base::process::{cluster_now, cluster_time};
 use troupe_base::request_context::set_current_account;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 

@@ -29,8 +29,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::{TimeUnknown, cluster_now, cluster_time};
+use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
+use troupe_base::process::{cluster_now, cluster_time};
 use troupe_control::{
     AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas, Revocation,
 };

@@ -9,9 +9,9 @@
 use crate::http::error::ApiError;
 use crate::http::limits::{REQUEST_ID_DIGITS, REQUEST_ID_MARGIN_MS};
 use sha2::{Digest, Sha256};
-use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::PartitionHash;
 use troupe_base::limits::{OUTCOME_KEPT_MS, REQUEST_ID_AHEAD_MS_MAX};
+use troupe_base::process::cluster_now;
 use troupe_control::KeyId;
 use troupe_quorum::message::transaction::Idempotency;
 use troupe_store::outcomes::TransactionId;

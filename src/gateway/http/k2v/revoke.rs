@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 use troupe_audit::Initiator;
 use troupe_base::clock::WallMs;
-use troupe_base::cluster_time::cluster_time;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{ISSUED_AHEAD_MS_MAX, REVOCATION_BYTES_DEFAULT, REVOCATION_BYTES_MIN};
+use troupe_base::process::cluster_time;
 use troupe_control::Revocation;
 use troupe_shard::{UnknownCause, WriteError};
 
