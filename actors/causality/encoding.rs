@@ -9,7 +9,7 @@
 //!         | 2 ‖ length varint ‖ bytes ‖ expiry varint   bytes that expire
 //!         | 3 ‖ expiry varint                           the tombstone that they become
 //! expiry  = Unix milliseconds + 2^48 × the time to live in seconds, or 0 for a date
-//!         + 2^80 × the milliseconds by which a distrusted clock was ahead, nearly always 0
+//!         + 2^80 × the milliseconds by which an untrusted clock was ahead, nearly always 0
 //! ```
 //!
 //! `seen` is encoded as 0 if it equals the newest sibling's time, as in nearly every item.

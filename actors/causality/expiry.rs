@@ -11,16 +11,16 @@ use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, EXPIRY_UNIX_MS_MAX};
 const MOMENT_BITS: u32 = 48;
 const _: () = assert!(EXPIRY_UNIX_MS_MAX < 1 << MOMENT_BITS);
 
-/// The time to live follows the moment, and the distrusted milliseconds begin at this bit.
-const DISTRUSTED_SHIFT: u32 = MOMENT_BITS + u32::BITS;
+/// The time to live follows the moment, and the untrusted milliseconds begin at this bit.
+const UNTRUSTED_SHIFT: u32 = MOMENT_BITS + u32::BITS;
 
 /// The first millisecond in which a value no longer exists, counted from the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Expiry {
     unix_ms: u64,
-    /// [`ClusterTime::distrusted_ms`] when the value's time to live began. By the trusted clocks,
+    /// [`ClusterTime::untrusted_ms`] when the value's time to live began. By the trusted clocks,
     /// the value has lived for that time so much earlier. At most `unix_ms`.
-    distrusted_ms: u64,
+    untrusted_ms: u64,
     /// The time to live in seconds, rounded up. Zero if the client has named the moment itself, or
     /// has asked for more than the 136 years that fit.
     ttl_s: u32,
@@ -31,7 +31,7 @@ impl Expiry {
     pub fn at_ms(unix_ms: u64) -> Option<Expiry> {
         (unix_ms <= EXPIRY_UNIX_MS_MAX).then_some(Expiry {
             unix_ms,
-            distrusted_ms: 0,
+            untrusted_ms: 0,
             ttl_s: 0,
         })
     }
@@ -42,7 +42,7 @@ impl Expiry {
         let start = now.latest.ok()?;
         let expiry = Expiry::at_ms(start.0.checked_add(ttl_ms)?)?;
         Some(Expiry {
-            distrusted_ms: now.distrusted_ms.min(start.0),
+            untrusted_ms: now.untrusted_ms.min(start.0),
             ttl_s: u32::try_from(ttl_ms.div_ceil(1000)).unwrap_or(0),
             ..expiry
         })
@@ -64,7 +64,7 @@ impl Expiry {
     #[must_use]
     pub fn scheduled(self) -> Expiry {
         Expiry {
-            distrusted_ms: 0,
+            untrusted_ms: 0,
             ttl_s: 0,
             ..self
         }
@@ -83,7 +83,7 @@ impl Expiry {
     }
 
     /// The time that has come for this value whichever of the clocks is right. If its time to live
-    /// began after a distrusted jump, that is the time after the jump, as long as the trusted
+    /// began after an untrusted jump, that is the time after the jump, as long as the trusted
     /// clocks have advanced as much.
     fn certainly_reached(self, time: ClusterTime) -> WallMs {
         // Without a jump, the latest time is ahead only by the transit of the clocks.
@@ -91,7 +91,7 @@ impl Expiry {
             .latest
             .ok()
             .filter(|latest| latest.0 > time.earliest.0 + CLOCK_JUMP_MS_MIN);
-        WallMs(time.agreed.0.saturating_add(self.distrusted_ms))
+        WallMs(time.agreed.0.saturating_add(self.untrusted_ms))
             .min(after_jump.unwrap_or(time.earliest))
     }
 
@@ -103,7 +103,7 @@ impl Expiry {
 
 impl Serialize for Expiry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let packed = u128::from(self.distrusted_ms) << DISTRUSTED_SHIFT
+        let packed = u128::from(self.untrusted_ms) << UNTRUSTED_SHIFT
             | u128::from(self.ttl_s) << MOMENT_BITS
             | u128::from(self.unix_ms);
         packed.serialize(serializer)
@@ -120,10 +120,10 @@ impl<'de> Deserialize<'de> for Expiry {
 fn unpack(packed: u128) -> Option<Expiry> {
     let expiry = Expiry {
         unix_ms: u64::try_from(packed % (1 << MOMENT_BITS)).ok()?,
-        distrusted_ms: u64::try_from(packed >> DISTRUSTED_SHIFT).ok()?,
+        untrusted_ms: u64::try_from(packed >> UNTRUSTED_SHIFT).ok()?,
         ttl_s: u32::try_from((packed >> MOMENT_BITS) % (1 << u32::BITS)).ok()?,
     };
-    let is_valid = (expiry.distrusted_ms..=EXPIRY_UNIX_MS_MAX).contains(&expiry.unix_ms);
+    let is_valid = (expiry.untrusted_ms..=EXPIRY_UNIX_MS_MAX).contains(&expiry.unix_ms);
     is_valid.then_some(expiry)
 }
 
@@ -261,9 +261,9 @@ mod tests {
         item
     }
 
-    fn start(at_ms: u64, distrusted_ms: u64) -> ClusterTime {
+    fn start(at_ms: u64, untrusted_ms: u64) -> ClusterTime {
         ClusterTime {
-            distrusted_ms,
+            untrusted_ms,
             ..WallMs(at_ms).into()
         }
     }
@@ -485,7 +485,7 @@ mod tests {
         assert_eq!(postcard::from_bytes(&encoded), Ok(after_a_jump));
         for wrong in [
             u128::from(EXPIRY_UNIX_MS_MAX + 1),
-            7001 << DISTRUSTED_SHIFT | 7000,
+            7001 << UNTRUSTED_SHIFT | 7000,
         ] {
             assert!(
                 postcard::from_bytes::<Expiry>(&postcard::to_allocvec(&wrong).unwrap()).is_err()

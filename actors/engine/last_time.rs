@@ -76,13 +76,13 @@ async fn save(
     file: &WholeFile,
     SavedTime {
         trusted,
-        doubted_ms,
+        waited_ms,
         jump_ms,
         highest,
     }: SavedTime,
 ) {
     let file = file.clone();
-    let text = format!("{} {doubted_ms} {jump_ms} {}\n", trusted.0, highest.0);
+    let text = format!("{} {waited_ms} {jump_ms} {}\n", trusted.0, highest.0);
     if let Ok(Err(error)) = blocking::run(move || file.save(text.into_bytes())).await {
         log::debug!("cannot write the file `{FILE}`: {error}");
     }
@@ -108,10 +108,10 @@ fn read(metadata_dir: &Path) -> Option<SavedTime> {
 fn parse(text: &str) -> Option<SavedTime> {
     let mut numbers = text.split_whitespace().map(|number| number.parse().ok());
     let trusted = WallMs(numbers.next()??);
-    let doubted_ms = numbers.next()??;
+    let waited_ms = numbers.next()??;
     Some(SavedTime {
         trusted,
-        doubted_ms,
+        waited_ms,
         jump_ms: numbers.next().unwrap_or(Some(0))?,
         highest: WallMs(numbers.next().unwrap_or(Some(0))?),
     })

@@ -111,7 +111,7 @@ impl PeerService for MembershipService {
         let event = match Message::decode(&body) {
             Ok(Message::Gossip {
                 wall_ms,
-                distrusted_ms,
+                untrusted_ms,
                 packet,
             }) => {
                 // The whole round trip, because one direction may take most of it.
@@ -122,7 +122,7 @@ impl PeerService for MembershipService {
                     .and_then(|link| link.round_trip_us);
                 let report = ClockReport {
                     wall: WallMs(wall_ms),
-                    distrusted_ms,
+                    untrusted_ms,
                 };
                 self.time
                     .report(from, report, round_trip_us.unwrap_or(0) / 1000);
@@ -233,14 +233,11 @@ impl MembershipActor {
     }
 
     fn run(&mut self, event: Event, context: &mut Context<Self>) {
-        let ClockReport {
-            wall,
-            distrusted_ms,
-        } = self.time.own_report();
+        let ClockReport { wall, untrusted_ms } = self.time.own_report();
         let now = Now {
             monotone: self.started.elapsed(),
             wall,
-            distrusted_ms,
+            untrusted_ms,
         };
 
         for effect in self.core.step(now, event) {

@@ -36,7 +36,7 @@ pub struct Now {
     /// Wall clock time, for comparison with other nodes.
     pub wall: WallMs,
     /// How far the wall clock is ahead of the time that this node is certain of.
-    pub distrusted_ms: i64,
+    pub untrusted_ms: i64,
 }
 
 /// An input of the membership protocol.
@@ -327,7 +327,7 @@ impl MembershipCore {
     /// Whether the peers' knowledge of this node's clock is outdated. The caller then announces it.
     fn has_clock_changed(&mut self, now: Now) -> bool {
         let offset_ms = i128::from(now.wall.0) - now.monotone.as_millis().cast_signed();
-        let clock_ms = [offset_ms, offset_ms - i128::from(now.distrusted_ms)];
+        let clock_ms = [offset_ms, offset_ms - i128::from(now.untrusted_ms)];
         let known_ms = self.own_clock_ms.get_or_insert(clock_ms);
         let has_changed = std::iter::zip(*known_ms, clock_ms)
             .any(|(known, present)| known.abs_diff(present) > u128::from(PEER_CLOCK_DELAY_MS_MAX));
@@ -518,13 +518,11 @@ impl Runtime<MemberId> for FocaRuntime<'_> {
 
     fn send_to(&mut self, to: MemberId, packet: &[u8]) {
         let Now {
-            wall,
-            distrusted_ms,
-            ..
+            wall, untrusted_ms, ..
         } = self.now;
         let message = Message::Gossip {
             wall_ms: wall.0,
-            distrusted_ms,
+            untrusted_ms,
             packet: packet.to_vec(),
         };
         self.effects.push(Effect::Tell {

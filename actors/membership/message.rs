@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! variant varint ‖ its fields, as postcard writes them
-//!   0 Gossip   wall_ms varint u64 ‖ distrusted_ms varint i64 ‖ length varint ‖ packet of foca
+//!   0 Gossip   wall_ms varint u64 ‖ untrusted_ms varint i64 ‖ length varint ‖ packet of foca
 //!   1 About    length varint ‖ version ‖ length varint ‖ host name
 //!   2 Incarnation   a message of `incarnation`
 //! ```
@@ -23,7 +23,7 @@ pub enum Message {
         /// The sender's wall clock when it was sent, in milliseconds since the Unix epoch.
         wall_ms: u64,
         /// How far that clock is ahead of the time that the sender is certain of.
-        distrusted_ms: i64,
+        untrusted_ms: i64,
         /// The packet from foca.
         #[serde(with = "serde_bytes")]
         packet: Vec<u8>,

@@ -183,7 +183,7 @@ finding_kinds! {
     // An operator has to act, but nothing is at risk.
     "notice" {
         ClockJumped = "clock_jumped",
-        ClockUnconfirmed = "clock_unconfirmed",
+        ClockUntrusted = "clock_untrusted",
         OtherProgram = "other_program",
         UpgradeUnfinalized = "upgrade_unfinalized",
         Removed = "removed",

@@ -156,7 +156,7 @@ async fn exclude_scans(
     }
 }
 
-/// The moment `keep` ago, or earlier if the time is in doubt. A backup that it does not cover is
+/// The moment `keep` ago, or earlier if the time is untrusted. A backup that it does not cover is
 /// not old.
 async fn find_cutoff(
     repository: &Repository,

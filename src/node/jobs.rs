@@ -742,13 +742,13 @@ fn expiry(progress: ExpiryProgress) -> JobReport {
 
 fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
     const NEXT_STEP: &str = "correct the clock, or confirm it with `troupe repair trust-clock`";
-    let doubt = clock.doubt();
+    let untrusted = clock.untrusted();
     let mut report = JobReport::default();
     let help = "How far the wall clock is from the time that this node trusts.";
     report.statistic(
-        "clock_jump_seconds",
+        "clock_untrusted_seconds",
         help,
-        doubt.jump_ms.unwrap_or(0) as f64 / 1000.0,
+        untrusted.jump_ms.unwrap_or(0) as f64 / 1000.0,
     );
 
     if clock.now().latest.is_err() {
@@ -757,7 +757,7 @@ fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
         )));
     }
 
-    if let Some(mark) = doubt.mark {
+    if let Some(mark) = untrusted.mark {
         let text = format!(
             "this node's clock is behind, and needs {} to reach the last time that the node trusted: {NEXT_STEP}",
             duration(mark.0.saturating_sub(wall_now().0) / 1000)
@@ -765,7 +765,7 @@ fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
         report
             .findings
             .push(FindingKind::ClockJumped.found(text).about("back"));
-    } else if let Some(jump_ms) = doubt.jump_ms {
+    } else if let Some(jump_ms) = untrusted.jump_ms {
         let side = if jump_ms > 0 { "ahead" } else { "back" };
         let text = format!(
             "this node's clock has jumped {side} by {} s, and values may expire late: {NEXT_STEP}",
@@ -776,8 +776,8 @@ fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
             .push(FindingKind::ClockJumped.found(text).about(side));
     }
 
-    if let Some(gap_ms) = doubt.start_gap_ms.filter(|_| is_deletion_held_back) {
-        report.findings.push(FindingKind::ClockUnconfirmed.found(format!(
+    if let Some(gap_ms) = untrusted.start_gap_ms.filter(|_| is_deletion_held_back) {
+        report.findings.push(FindingKind::ClockUntrusted.found(format!(
             "by its clock, this node was stopped for {}: for an hour, expired values are hidden but keep their space, \
              and range polls learn of them late: {NEXT_STEP}",
             duration(gap_ms / 1000)

@@ -174,7 +174,7 @@ fn a_lease_that_begins_after_a_jump_ends_in_time_and_older_values_stay() {
             answer if Item::of_answer(&answer).holds(&[None]) => Ok(()),
             answer => Err(answer.to_string()),
         });
-        // A clock that is distrusted keeps the write from discarding the lease, which no read shows
+        // A clock that is untrusted keeps the write from discarding the lease, which no read shows
         // beside it.
         assert!(client.write("pk", sk, None, "next").holds(&[Some("next")]));
         assert!(
@@ -457,7 +457,7 @@ fn a_snapshot_that_starts_with_an_old_clock_revives_no_revoked_user() {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_restore_takes_the_newest_backup_while_a_step_of_the_clock_is_distrusted() {
+fn a_restore_takes_the_newest_backup_while_a_step_of_the_clock_is_untrusted() {
     let mut clocked = Clocked::start(1);
     let home = Home::new();
     let repository = home.path().join("repository").display().to_string();

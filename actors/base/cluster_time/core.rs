@@ -4,12 +4,12 @@
 //! peer stays true when this node's wall clock jumps, and when the peer falls silent.
 
 use super::own::{
-    ClockDoubt, ClockReading, OwnClock, SavedTime, is_ahead, is_behind, offset, time,
+    ClockReading, OwnClock, SavedTime, UntrustedClock, is_ahead, is_behind, offset, time,
 };
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{
-    CLOCK_CORRECTION_MS_MAX, CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS,
+    CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, CLOCK_UNTRUSTED_MS,
     PEER_CLOCK_DELAY_MS_MAX, PEER_CLOCK_SETBACK_MS, WALL_MS_MAX,
 };
 use crate::mutation;
@@ -33,10 +33,10 @@ pub struct ClusterTime {
     /// The median of the known clocks, or the later of the two in the middle. A time to live begins
     /// at it.
     pub latest: Result<WallMs, TimeUnknown>,
-    /// How much of `latest` is in doubt, because clocks have jumped or nodes were stopped for long.
-    pub distrusted_ms: u64,
-    /// How long this node's own doubt lasts. Then `earliest` may leap ahead by `distrusted_ms`.
-    pub doubt_left_ms: u64,
+    /// How much of `latest` is untrusted, because clocks have jumped or nodes were stopped for long.
+    pub untrusted_ms: u64,
+    /// How long this node's clock is untrusted. Then `earliest` may leap ahead by `untrusted_ms`.
+    pub wait_left_ms: u64,
     /// The time for clients: this node's clock, unless it is behind or outvoted by more than
     /// [`CLOCK_OFF_MS`].
     pub estimate: WallMs,
@@ -65,7 +65,7 @@ impl ClusterTime {
     /// The `estimate`, if it is at most [`CLOCK_OFF_MS`] before the latest time, not counting a
     /// correction of the clock.
     pub fn current(&self) -> Result<WallMs, TimeUnknown> {
-        let corrected_ms = self.distrusted_ms.min(CLOCK_CORRECTION_MS_MAX);
+        let corrected_ms = self.untrusted_ms.min(CLOCK_CORRECTION_MS_MAX);
         let is_near = self.latest?.0 <= self.estimate.0 + corrected_ms + CLOCK_OFF_MS;
         is_near.then_some(self.estimate).ok_or(TimeUnknown)
     }
@@ -86,8 +86,8 @@ impl From<WallMs> for ClusterTime {
             for_dots: now,
             earliest: now,
             latest: Ok(now),
-            distrusted_ms: 0,
-            doubt_left_ms: 0,
+            untrusted_ms: 0,
+            wait_left_ms: 0,
             estimate: now,
         }
     }
@@ -105,7 +105,7 @@ pub struct ClockReport {
     pub wall: WallMs,
     /// How far it is ahead of the time that the node is certain of; negative if the clock is behind
     /// that.
-    pub distrusted_ms: i64,
+    pub untrusted_ms: i64,
 }
 
 /// What a node knows of the clocks of its cluster.
@@ -129,8 +129,8 @@ pub struct ClockCore {
 #[derive(Clone, Copy, Debug)]
 struct PeerClock {
     offset: i64,
-    /// [`ClockReport::distrusted_ms`].
-    distrusted_ms: i64,
+    /// [`ClockReport::untrusted_ms`].
+    untrusted_ms: i64,
     /// How long the report may have been on its way.
     transit_ms: u64,
     /// The monotonic time of the report.
@@ -207,28 +207,27 @@ impl ClockCore {
         self.peers = peers.into_iter().collect();
     }
 
-    /// Notes a jump of this node's wall clock, and ends the doubts that time or the peers have
-    /// settled.
+    /// Notes a jump of this node's wall clock, and trusts the clock once time or the peers have
+    /// confirmed it.
     pub fn tick(&mut self, now: ClockReading) {
         self.own = self.own.at(now);
         self.note_leap(now);
         self.highest = self.highest.max(self.estimate().at(now).estimate);
 
-        // The doubt of a silent peer ends too. A clock that was behind is forgotten.
+        // The clock of a silent peer becomes trusted too. One that was behind is forgotten.
         self.clocks.retain(|node, clock| {
-            if now.monotonic_ms.saturating_sub(clock.reported_ms) < CLOCK_DISTRUST_MS {
+            if now.monotonic_ms.saturating_sub(clock.reported_ms) < CLOCK_UNTRUSTED_MS {
                 return true;
             }
             let was_behind = clock.is_behind();
-            clock.distrusted_ms = 0;
+            clock.untrusted_ms = 0;
             !was_behind && self.peers.contains(node)
         });
 
         // A clock that went back to the time which the peers trust has been corrected.
         let wall = offset(now.wall, now);
-        let shows_the_same = |peer: &PeerClock| {
-            peer.distrusted_ms == 0 && peer.offset.abs_diff(wall) <= CLOCK_OFF_MS
-        };
+        let shows_the_same =
+            |peer: &PeerClock| peer.untrusted_ms == 0 && peer.offset.abs_diff(wall) <= CLOCK_OFF_MS;
         if self.own.has_gone_back() && self.is_confirmed(shows_the_same) {
             self.trust(now);
         }
@@ -294,10 +293,7 @@ impl ClockCore {
             self.awake = offset(now.wall, now);
         }
 
-        let ClockReport {
-            wall,
-            distrusted_ms,
-        } = report;
+        let ClockReport { wall, untrusted_ms } = report;
         let reported = offset(wall, now);
         if let Some(known) = self.clocks.get_mut(&peer)
             && reported.saturating_add_unsigned(PEER_CLOCK_DELAY_MS_MAX) < known.offset
@@ -310,7 +306,7 @@ impl ClockCore {
         let reported_ms = now.monotonic_ms;
         let clock = PeerClock {
             offset: reported,
-            distrusted_ms,
+            untrusted_ms,
             transit_ms,
             reported_ms,
             behind_since_ms: None,
@@ -338,13 +334,13 @@ impl ClockCore {
 
 impl PeerClock {
     fn is_behind(&self) -> bool {
-        self.distrusted_ms < 0
+        self.untrusted_ms < 0
     }
 
     /// The offset that the peer is certain of.
     fn trusted(&self) -> i64 {
         self.offset
-            .saturating_sub(self.distrusted_ms)
+            .saturating_sub(self.untrusted_ms)
             .min(WALL_MS_MAX.cast_signed())
     }
 
@@ -406,26 +402,26 @@ impl ClockEstimate {
             }),
             earliest: hides_upto,
             latest: latest.map(time),
-            distrusted_ms: if is_ahead(median, trusted_median) {
+            untrusted_ms: if is_ahead(median, trusted_median) {
                 median.abs_diff(trusted_median)
             } else {
                 0
             },
-            doubt_left_ms: own.doubt_left_ms(now),
+            wait_left_ms: own.wait_left_ms(now),
             estimate: time(estimate),
         }
     }
 
     /// Why this node distrusts its clock at `now`.
-    pub fn doubt(&self, now: ClockReading) -> ClockDoubt {
-        self.own.at(now).doubt()
+    pub fn untrusted(&self, now: ClockReading) -> UntrustedClock {
+        self.own.at(now).untrusted()
     }
 
     /// What this node tells its peers at `now`.
     pub fn own_report(&self, now: ClockReading) -> ClockReport {
         ClockReport {
             wall: now.wall,
-            distrusted_ms: offset(now.wall, now) - self.own.at(now).certain(),
+            untrusted_ms: offset(now.wall, now) - self.own.at(now).certain(),
         }
     }
 
@@ -508,7 +504,7 @@ mod tests {
 
     #[test]
     fn a_clock_is_corrected_only_if_it_is_outvoted_and_far_off() {
-        const RIGHT: u64 = 10 * CLOCK_DISTRUST_MS;
+        const RIGHT: u64 = 10 * CLOCK_UNTRUSTED_MS;
         let corrected = |started: u64, own: u64, peers: &[u64]| {
             let at = |wall| ClockReading {
                 wall: WallMs(wall),
@@ -522,7 +518,7 @@ mod tests {
                     NodeId([peer; 32]),
                     ClockReport {
                         wall: WallMs(*wall),
-                        distrusted_ms: 0,
+                        untrusted_ms: 0,
                     },
                     0,
                 );
@@ -538,7 +534,7 @@ mod tests {
         );
 
         for wrong in [
-            RIGHT - CLOCK_DISTRUST_MS,
+            RIGHT - CLOCK_UNTRUSTED_MS,
             RIGHT + CLOCK_CORRECTION_MS_MAX + 1,
         ] {
             for started in [RIGHT, wrong] {
@@ -548,7 +544,7 @@ mod tests {
             assert_eq!(corrected(RIGHT, RIGHT, &[wrong]), RIGHT);
         }
         assert_eq!(
-            corrected(RIGHT - CLOCK_DISTRUST_MS, RIGHT, &[]),
+            corrected(RIGHT - CLOCK_UNTRUSTED_MS, RIGHT, &[]),
             RIGHT,
             "a single node's clock was set right"
         );

@@ -11,7 +11,7 @@ mod tests;
 pub use self::core::{
     ClockCore, ClockEstimate, ClockReport, ClusterTime, TimeUnknown, majority_time,
 };
-pub use self::own::{ClockDoubt, ClockReading, SavedTime};
+pub use self::own::{ClockReading, SavedTime, UntrustedClock};
 
 use super::clock::{WallMs, monotonic_now, wall_now};
 use super::ids::NodeId;
@@ -51,9 +51,12 @@ impl ClusterClock {
         self.shared.estimate.load().at(read(self.shared.started))
     }
 
-    /// See [`ClockEstimate::doubt`].
-    pub fn doubt(&self) -> ClockDoubt {
-        self.shared.estimate.load().doubt(read(self.shared.started))
+    /// See [`ClockEstimate::untrusted`].
+    pub fn untrusted(&self) -> UntrustedClock {
+        self.shared
+            .estimate
+            .load()
+            .untrusted(read(self.shared.started))
     }
 
     /// See [`ClockEstimate::own_report`].

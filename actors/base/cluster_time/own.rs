@@ -5,8 +5,8 @@
 
 use crate::clock::WallMs;
 use crate::limits::{
-    CLOCK_CORRECTION_MS_MAX, CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS,
-    CLOCK_START_GAP_MS_MAX, WALL_MS_MAX,
+    CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, CLOCK_START_GAP_MS_MAX,
+    CLOCK_UNTRUSTED_MS, WALL_MS_MAX,
 };
 use crate::mutation;
 
@@ -20,7 +20,7 @@ pub struct ClockReading {
 
 /// Why a node distrusts its own wall clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ClockDoubt {
+pub struct UntrustedClock {
     /// How far the clock is ahead of the time that the node trusts (or behind it, if negative).
     pub jump_ms: Option<i64>,
     /// How long the node was stopped by that clock.
@@ -34,9 +34,9 @@ pub struct ClockDoubt {
 pub struct SavedTime {
     /// The latest time that had certainly come.
     pub trusted: WallMs,
-    /// How long the node has run since it began to doubt its clock; zero if it has no doubt.
-    pub doubted_ms: u64,
-    /// How far its clock had jumped ahead, if it distrusted that; otherwise zero.
+    /// How long the node has run with an untrusted clock; zero if the clock is trusted.
+    pub waited_ms: u64,
+    /// How far its clock had jumped ahead, if it untrusted that; otherwise zero.
     pub jump_ms: u64,
     /// The highest time by which the node may have dated something, since the last correction.
     pub highest: WallMs,
@@ -59,10 +59,10 @@ pub(super) struct OwnClock {
     wall: i64,
     /// The wall clock as if it had not jumped.
     without_jump: i64,
-    /// The time as if the node had not been stopped either; `None` unless it doubts the stop.
+    /// The time as if the node had not been stopped either; `None` unless the stop is untrusted.
     without_stop: Option<i64>,
     /// The monotonic time from which the wall clock is believed.
-    doubt_ends_ms: u64,
+    trusted_from_ms: u64,
     behind: Option<Behind>,
 }
 
@@ -76,14 +76,14 @@ struct Behind {
 }
 
 impl OwnClock {
-    /// A clock without any doubt.
+    /// A clock that is taken as right.
     pub(super) fn trusted(now: ClockReading) -> OwnClock {
         let wall = offset(now.wall, now);
         OwnClock {
             wall,
             without_jump: wall,
             without_stop: None,
-            doubt_ends_ms: 0,
+            trusted_from_ms: 0,
             behind: None,
         }
     }
@@ -103,7 +103,7 @@ impl OwnClock {
             return clock;
         }
 
-        // A jump stays in doubt, unless the clock was set back during the stop.
+        // A jump stays untrusted, unless the clock was set back during the stop.
         let has_jumped = saved.jump_ms > 0;
         let without_jump = clock.wall.saturating_sub_unsigned(saved.jump_ms);
         if has_jumped && !is_ahead(before, without_jump) {
@@ -122,8 +122,8 @@ impl OwnClock {
         // The hour goes on through a restart. But a clock that has moved further than that during
         // the stop shows a time which nobody has had a chance to correct.
         let is_restart = now.wall.0 <= saved.highest.0.saturating_add(CLOCK_START_GAP_MS_MAX);
-        let doubted_ms = if is_restart { saved.doubted_ms } else { 0 };
-        clock.doubt_ends_ms = now.monotonic_ms + CLOCK_DISTRUST_MS.saturating_sub(doubted_ms);
+        let waited_ms = if is_restart { saved.waited_ms } else { 0 };
+        clock.trusted_from_ms = now.monotonic_ms + CLOCK_UNTRUSTED_MS.saturating_sub(waited_ms);
         clock
     }
 
@@ -132,7 +132,7 @@ impl OwnClock {
         let certain_before = time(self.certain(), now);
         let wall = offset(now.wall, now);
         if is_jump(self.wall, wall) {
-            self.doubt_ends_ms = now.monotonic_ms + CLOCK_DISTRUST_MS;
+            self.trusted_from_ms = now.monotonic_ms + CLOCK_UNTRUSTED_MS;
         }
         self.wall = wall;
 
@@ -161,7 +161,7 @@ impl OwnClock {
         mutation!(CorrectionTakenForOldClock => let is_old = is_behind(wall, self.proven()));
         self.behind = is_old.then_some(behind);
         let has_passed_mark = self.behind.is_some() && behind.mark <= now.wall;
-        if has_passed_mark || self.doubt_ends_ms <= now.monotonic_ms {
+        if has_passed_mark || self.trusted_from_ms <= now.monotonic_ms {
             return OwnClock::trusted(now);
         }
 
@@ -179,7 +179,7 @@ impl OwnClock {
         self
     }
 
-    /// Ends the doubt about the length of the stop.
+    /// Trusts the length of the stop.
     pub(super) fn confirm_stop(&mut self) {
         self.without_stop = None;
     }
@@ -209,14 +209,14 @@ impl OwnClock {
     }
 
     /// How long it takes until the wall clock is believed, unless it jumps again.
-    pub(super) fn doubt_left_ms(&self, now: ClockReading) -> u64 {
-        self.doubt_ends_ms.saturating_sub(now.monotonic_ms)
+    pub(super) fn wait_left_ms(&self, now: ClockReading) -> u64 {
+        self.trusted_from_ms.saturating_sub(now.monotonic_ms)
     }
 
-    pub(super) fn doubt(&self) -> ClockDoubt {
+    pub(super) fn untrusted(&self) -> UntrustedClock {
         let jump_ms = self.wall - self.without_jump;
         let gap_ms = self.earliest().abs_diff(self.certain());
-        ClockDoubt {
+        UntrustedClock {
             jump_ms: (jump_ms != 0).then_some(jump_ms),
             start_gap_ms: (gap_ms > 0).then_some(gap_ms),
             mark: self.behind.map(|behind| behind.mark),
@@ -224,14 +224,14 @@ impl OwnClock {
     }
 
     pub(super) fn to_save(self, now: ClockReading, highest: WallMs) -> SavedTime {
-        let doubted_ms = if self.certain() < self.wall {
-            CLOCK_DISTRUST_MS.saturating_sub(self.doubt_left_ms(now))
+        let waited_ms = if self.certain() < self.wall {
+            CLOCK_UNTRUSTED_MS.saturating_sub(self.wait_left_ms(now))
         } else {
             0
         };
         SavedTime {
-            trusted: self.doubt().mark.unwrap_or(time(self.certain(), now)),
-            doubted_ms,
+            trusted: self.untrusted().mark.unwrap_or(time(self.certain(), now)),
+            waited_ms,
             jump_ms: (self.wall - self.without_jump).max(0).cast_unsigned(),
             highest,
         }

@@ -2,7 +2,7 @@ use super::*;
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{
-    CLOCK_CORRECTION_MS_MAX, CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_START_GAP_MS_MAX,
+    CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, CLOCK_START_GAP_MS_MAX, CLOCK_UNTRUSTED_MS,
     PEER_CLOCK_DELAY_MS_MAX, PEER_CLOCK_SETBACK_MS,
 };
 use crate::mutation::{Mutation, turn_on};
@@ -24,7 +24,7 @@ fn reading(monotonic_ms: u64, wrong_ms: i64) -> ClockReading {
 fn trusted(monotonic_ms: u64, wrong_ms: i64) -> ClockReport {
     ClockReport {
         wall: reading(monotonic_ms, wrong_ms).wall,
-        distrusted_ms: 0,
+        untrusted_ms: 0,
     }
 }
 
@@ -95,11 +95,11 @@ fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_u
     );
 
     let mut core = started(DAY, &[]);
-    let almost = reading(CLOCK_DISTRUST_MS - 1, DAY);
+    let almost = reading(CLOCK_UNTRUSTED_MS - 1, DAY);
     core.tick(almost);
     assert_eq!(errors(&core, almost), [DAY, DAY, 0]);
     assert_eq!(
-        core.estimate().doubt(almost).start_gap_ms,
+        core.estimate().untrusted(almost).start_gap_ms,
         Some(DAY.cast_unsigned())
     );
     assert_eq!(
@@ -113,7 +113,7 @@ fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_u
     assert!(
         restarted
             .estimate()
-            .doubt(reading(0, DAY))
+            .untrusted(reading(0, DAY))
             .start_gap_ms
             .is_some()
     );
@@ -127,8 +127,8 @@ fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_u
     let mut confirmed = core.clone();
     confirmed.trust(almost);
     assert_eq!(errors(&confirmed, almost), [DAY; 3]);
-    core.tick(reading(CLOCK_DISTRUST_MS, DAY));
-    assert_eq!(errors(&core, reading(CLOCK_DISTRUST_MS, DAY)), [DAY; 3]);
+    core.tick(reading(CLOCK_UNTRUSTED_MS, DAY));
+    assert_eq!(errors(&core, reading(CLOCK_UNTRUSTED_MS, DAY)), [DAY; 3]);
 }
 
 /// The same node after a stop of `stopped_ms`, with a clock that is then wrong by `wrong_ms`. The
@@ -140,20 +140,20 @@ fn restarted(saved: SavedTime, stopped_ms: u64, wrong_ms: i64) -> ClockCore {
 }
 
 #[test]
-fn the_doubt_of_a_short_day_does_not_count_towards_the_hour_after_a_boot_a_year_ahead() {
+fn a_short_day_does_not_count_towards_the_hour_after_a_boot_a_year_ahead() {
     let morning_ms = DAY.cast_unsigned();
     let morning = restarted(node(0, &[]).to_save(reading(0, 0)), morning_ms, 0);
 
-    let boot_ms = morning_ms + CLOCK_DISTRUST_MS - 1;
+    let boot_ms = morning_ms + CLOCK_UNTRUSTED_MS - 1;
     let ahead = 365 * DAY;
     let core = restarted(morning.to_save(reading(boot_ms, 0)), boot_ms, ahead);
     let deletes_by = |after_ms| errors(&core, reading(boot_ms + after_ms, ahead))[2];
-    assert_eq!(deletes_by(CLOCK_DISTRUST_MS - 1), -DAY);
-    assert_eq!(deletes_by(CLOCK_DISTRUST_MS), ahead);
+    assert_eq!(deletes_by(CLOCK_UNTRUSTED_MS - 1), -DAY);
+    assert_eq!(deletes_by(CLOCK_UNTRUSTED_MS), ahead);
 }
 
 #[test]
-fn a_restart_keeps_a_jump_distrusted_for_the_rest_of_its_hour() {
+fn a_restart_keeps_a_jump_untrusted_for_the_rest_of_its_hour() {
     for jump in [5000, DAY] {
         let mut core = node(0, &[]);
         core.tick(reading(0, jump));
@@ -165,14 +165,14 @@ fn a_restart_keeps_a_jump_distrusted_for_the_rest_of_its_hour() {
             core.estimate().own_report(reading(9500, jump)),
             jumped(9500, jump)
         );
-        core.tick(reading(CLOCK_DISTRUST_MS + 499, jump));
+        core.tick(reading(CLOCK_UNTRUSTED_MS + 499, jump));
         assert_eq!(
-            errors(&core, reading(CLOCK_DISTRUST_MS + 499, jump)),
+            errors(&core, reading(CLOCK_UNTRUSTED_MS + 499, jump)),
             [0, jump, 0]
         );
-        core.tick(reading(CLOCK_DISTRUST_MS + 500, jump));
+        core.tick(reading(CLOCK_UNTRUSTED_MS + 500, jump));
         assert_eq!(
-            errors(&core, reading(CLOCK_DISTRUST_MS + 500, jump)),
+            errors(&core, reading(CLOCK_UNTRUSTED_MS + 500, jump)),
             [jump; 3]
         );
 
@@ -203,7 +203,7 @@ fn a_node_that_was_off_for_long_trusts_its_clock_once_its_peers_confirm_it() {
     let later = DAY.cast_unsigned();
     let mut core = restarted(node(0, &[]).to_save(reading(0, 0)), later, 0);
     core.set_peers([peer(0), peer(1)]);
-    for (number, deletes, distrusted_ms) in [(0, -DAY, DAY), (1, 0, 0)] {
+    for (number, deletes, untrusted_ms) in [(0, -DAY, DAY), (1, 0, 0)] {
         report(
             &mut core,
             reading(later, 0),
@@ -213,8 +213,8 @@ fn a_node_that_was_off_for_long_trusts_its_clock_once_its_peers_confirm_it() {
         core.tick(reading(later, 0));
         assert_eq!(errors(&core, reading(later, 0)), [0, 0, deletes]);
         assert_eq!(
-            core.estimate().own_report(reading(later, 0)).distrusted_ms,
-            distrusted_ms
+            core.estimate().own_report(reading(later, 0)).untrusted_ms,
+            untrusted_ms
         );
     }
 }
@@ -223,25 +223,25 @@ fn a_node_that_was_off_for_long_trusts_its_clock_once_its_peers_confirm_it() {
 fn a_peer_that_dies_while_it_distrusts_a_jump_holds_deletion_back_for_an_hour() {
     let mut core = node(DAY, &[None]);
     report(&mut core, reading(0, DAY), peer(0), jumped(0, DAY));
-    for (at_ms, deletes) in [(CLOCK_DISTRUST_MS - 1, 0), (CLOCK_DISTRUST_MS, DAY)] {
+    for (at_ms, deletes) in [(CLOCK_UNTRUSTED_MS - 1, 0), (CLOCK_UNTRUSTED_MS, DAY)] {
         core.tick(reading(at_ms, DAY));
         assert_eq!(errors(&core, reading(at_ms, DAY)), [DAY, DAY, deletes]);
     }
 }
 
 #[test]
-fn a_time_to_live_records_how_much_of_its_start_is_distrusted() {
-    let distrusted = |core: &ClockCore, own| core.estimate().at(reading(5, own)).distrusted_ms;
-    assert_eq!(distrusted(&node(0, &[]), DAY), DAY.cast_unsigned());
-    assert_eq!(distrusted(&node(0, &[]), -DAY), 0);
+fn a_time_to_live_records_how_much_of_its_start_is_untrusted() {
+    let untrusted = |core: &ClockCore, own| core.estimate().at(reading(5, own)).untrusted_ms;
+    assert_eq!(untrusted(&node(0, &[]), DAY), DAY.cast_unsigned());
+    assert_eq!(untrusted(&node(0, &[]), -DAY), 0);
     assert_eq!(
-        distrusted(&node(0, &[Some(0), Some(0)]), DAY),
+        untrusted(&node(0, &[Some(0), Some(0)]), DAY),
         0,
         "the jump is outvoted"
     );
     let mut of_two = node(0, &[None]);
     report(&mut of_two, reading(5, 0), peer(0), jumped(5, DAY));
-    assert_eq!(distrusted(&of_two, 0), DAY.cast_unsigned());
+    assert_eq!(untrusted(&of_two, 0), DAY.cast_unsigned());
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn a_leap_of_the_clock_is_taken_for_a_suspension_until_a_peer_is_heard() {
     report(&mut slept, reading(3, DAY), peer(0), trusted(3, DAY));
     assert_eq!(errors(&slept, reading(3, DAY)), [0, DAY, 0]);
 
-    let later_ms = 2 * CLOCK_DISTRUST_MS;
+    let later_ms = 2 * CLOCK_UNTRUSTED_MS;
     core.tick(reading(later_ms, DAY));
     assert_eq!(errors(&core, reading(later_ms, DAY)), [0, UNKNOWN, 0]);
     report(
@@ -378,7 +378,7 @@ fn a_saved_time_that_was_wrong_gives_way_to_the_peers() {
     for (number, jump_ms) in [(0, Some(-DAY)), (1, None)] {
         report(&mut core, reading(0, 0), peer(number), trusted(0, 0));
         core.tick(reading(0, 0));
-        assert_eq!(core.estimate().doubt(reading(0, 0)).jump_ms, jump_ms);
+        assert_eq!(core.estimate().untrusted(reading(0, 0)).jump_ms, jump_ms);
     }
 }
 
@@ -391,7 +391,7 @@ fn a_node_that_starts_years_ahead_neither_mints_by_its_clock_nor_saves_it() {
         core.estimate().at(reading(0, ahead)).for_dots,
         WallMs(START)
     );
-    let now = reading(2 * CLOCK_DISTRUST_MS, ahead);
+    let now = reading(2 * CLOCK_UNTRUSTED_MS, ahead);
     report(&mut core, now, peer(0), trusted(now.monotonic_ms, 0));
     core.tick(now);
     let right = reading(now.monotonic_ms, 0).wall;
@@ -421,16 +421,16 @@ fn a_single_node_distrusts_a_jump_for_an_hour() {
         "also before it has ticked"
     );
     core.tick(reading(10, DAY));
-    core.tick(reading(9 + CLOCK_DISTRUST_MS, DAY));
+    core.tick(reading(9 + CLOCK_UNTRUSTED_MS, DAY));
     assert_eq!(
         core.estimate()
-            .doubt(reading(9 + CLOCK_DISTRUST_MS, DAY))
+            .untrusted(reading(9 + CLOCK_UNTRUSTED_MS, DAY))
             .jump_ms,
         Some(DAY)
     );
-    core.tick(reading(10 + CLOCK_DISTRUST_MS, DAY));
+    core.tick(reading(10 + CLOCK_UNTRUSTED_MS, DAY));
     assert_eq!(
-        errors(&core, reading(10 + CLOCK_DISTRUST_MS, DAY)),
+        errors(&core, reading(10 + CLOCK_UNTRUSTED_MS, DAY)),
         [DAY; 3]
     );
 }
@@ -439,13 +439,15 @@ fn a_single_node_distrusts_a_jump_for_an_hour() {
 fn another_jump_starts_the_hour_again_and_a_jump_back_ends_it() {
     let mut core = node(0, &[]);
     core.tick(reading(0, DAY));
-    core.tick(reading(CLOCK_DISTRUST_MS, 2 * DAY));
+    core.tick(reading(CLOCK_UNTRUSTED_MS, 2 * DAY));
     assert_eq!(
-        errors(&core, reading(CLOCK_DISTRUST_MS, 2 * DAY)),
+        errors(&core, reading(CLOCK_UNTRUSTED_MS, 2 * DAY)),
         [0, 2 * DAY, 0]
     );
     assert_eq!(
-        core.estimate().doubt(reading(CLOCK_DISTRUST_MS, 0)).jump_ms,
+        core.estimate()
+            .untrusted(reading(CLOCK_UNTRUSTED_MS, 0))
+            .jump_ms,
         None
     );
 }
@@ -497,7 +499,7 @@ fn a_clock_that_was_set_back_is_reported_as_it_is() {
     assert_eq!(
         jumped(5, -DAY),
         ClockReport {
-            distrusted_ms: -DAY,
+            untrusted_ms: -DAY,
             ..trusted(5, -DAY)
         }
     );
@@ -539,7 +541,7 @@ proptest! {
 }
 
 #[test]
-fn one_of_two_clocks_that_is_far_ahead_leaves_only_the_times_between_them_in_doubt() {
+fn one_of_two_clocks_that_is_far_ahead_leaves_only_the_times_between_them_unknown() {
     let time = node(0, &[Some(DAY)]).estimate().at(reading(0, 0));
     let ends = [START, START + 1, START + 2 * DAY.cast_unsigned()];
     assert_eq!(
@@ -560,7 +562,7 @@ fn clocks_jump_or_are_ahead_only_by_more_than_right_clocks_differ() {
         assert_eq!(
             node(0, &[])
                 .estimate()
-                .doubt(reading(0, ms.cast_signed()))
+                .untrusted(reading(0, ms.cast_signed()))
                 .jump_ms
                 .is_some(),
             is_far
@@ -571,11 +573,11 @@ fn clocks_jump_or_are_ahead_only_by_more_than_right_clocks_differ() {
             reading(0, 0),
             peer(0),
             ClockReport {
-                distrusted_ms: ms.cast_signed(),
+                untrusted_ms: ms.cast_signed(),
                 ..trusted(0, ms.cast_signed())
             },
         );
-        assert_eq!(core.estimate().at(reading(0, 0)).distrusted_ms > 0, is_far);
+        assert_eq!(core.estimate().at(reading(0, 0)).untrusted_ms > 0, is_far);
     }
 }
 
@@ -596,7 +598,7 @@ fn a_report_that_is_hardly_behind_counts_at_once() {
 
 #[test]
 fn the_clock_of_a_member_without_a_role_is_kept_until_it_has_been_silent_for_long() {
-    for (silent_ms, ahead_ms) in [(CLOCK_DISTRUST_MS - 1, DAY), (CLOCK_DISTRUST_MS, 0)] {
+    for (silent_ms, ahead_ms) in [(CLOCK_UNTRUSTED_MS - 1, DAY), (CLOCK_UNTRUSTED_MS, 0)] {
         let mut core = node(0, &[]);
         let now = reading(silent_ms, 0);
         report(&mut core, reading(0, 0), peer(0), trusted(0, DAY));
@@ -607,8 +609,8 @@ fn the_clock_of_a_member_without_a_role_is_kept_until_it_has_been_silent_for_lon
 }
 
 #[test]
-fn the_doubt_after_a_long_stop_ends_when_a_majority_confirms_the_time_or_the_clock_is_back() {
-    let doubts = |peers: &[Option<i64>], ahead_ms| {
+fn a_long_stop_is_untrusted_until_a_majority_confirms_the_time_or_the_clock_is_back() {
+    let is_untrusted = |peers: &[Option<i64>], ahead_ms| {
         let mut core = node(DAY, peers);
         core.resume(
             reading(0, DAY),
@@ -619,13 +621,13 @@ fn the_doubt_after_a_long_stop_ends_when_a_majority_confirms_the_time_or_the_clo
         );
         core.tick(reading(0, DAY));
         core.estimate()
-            .doubt(reading(0, ahead_ms))
+            .untrusted(reading(0, ahead_ms))
             .start_gap_ms
             .is_some()
     };
-    assert!(doubts(&[Some(DAY), Some(DAY), None], DAY));
-    assert!(!doubts(&[Some(DAY); 3], DAY));
-    assert!(!doubts(&[], 0));
+    assert!(is_untrusted(&[Some(DAY), Some(DAY), None], DAY));
+    assert!(!is_untrusted(&[Some(DAY); 3], DAY));
+    assert!(!is_untrusted(&[], 0));
 }
 
 #[test]
@@ -664,7 +666,10 @@ fn a_correction_of_minutes_refuses_nothing_in_whatever_order_the_nodes_make_it()
 fn a_peer_that_dies_while_its_clock_is_behind_is_forgotten_after_an_hour() {
     let mut core = node(-DAY, &[None]);
     report(&mut core, reading(0, -DAY), peer(0), jumped(0, -DAY));
-    for (at_ms, latest) in [(CLOCK_DISTRUST_MS - 1, UNKNOWN), (CLOCK_DISTRUST_MS, -DAY)] {
+    for (at_ms, latest) in [
+        (CLOCK_UNTRUSTED_MS - 1, UNKNOWN),
+        (CLOCK_UNTRUSTED_MS, -DAY),
+    ] {
         core.tick(reading(at_ms, -DAY));
         assert_eq!(errors(&core, reading(at_ms, -DAY))[1], latest);
     }
@@ -725,7 +730,7 @@ const STEPS: [Step; 12] = [
     Step::BootIn1970,
 ];
 
-const DOUBT_ENDS: &str = "a clock that has passed every trusted time refuses nothing";
+const TRUST_RETURNS: &str = "a clock that has passed every trusted time refuses nothing";
 const NOTHING_REVIVED: &str = "a boot in 1970 revives nothing";
 const NOTHING_DELETED: &str = "a jump deletes nothing that an unchanged clock would not";
 
@@ -770,7 +775,7 @@ impl Machine {
 
         let time = self.time();
         if self.now.wall >= self.highest_trusted && time.current() != Ok(self.now.wall) {
-            return Err(DOUBT_ENDS);
+            return Err(TRUST_RETURNS);
         }
         if self.now.wall.0 < START / 2 && time.has_passed(START) == Ok(false) {
             return Err(NOTHING_REVIVED);
@@ -806,8 +811,8 @@ fn no_four_jumps_stops_and_waits_break_a_promise_and_each_mutation_does() {
     assert_eq!(machine.explore(4), Ok(()));
 
     for (mutation, promise) in [
-        (Mutation::ClockMarkAdvances, DOUBT_ENDS),
-        (Mutation::WrongStartTimeKept, DOUBT_ENDS),
+        (Mutation::ClockMarkAdvances, TRUST_RETURNS),
+        (Mutation::WrongStartTimeKept, TRUST_RETURNS),
         (Mutation::OldClockTrustedAtStart, NOTHING_REVIVED),
         (Mutation::ClockJumpTrusted, NOTHING_DELETED),
     ] {

@@ -64,7 +64,7 @@ pub const CLOCK_JUMP_MS_MIN: u64 = 1000;
 
 /// How long a node distrusts its wall clock after a jump, unless an operator confirms it. Values
 /// expire late meanwhile.
-pub const CLOCK_DISTRUST_MS: u64 = 60 * 60 * 1000;
+pub const CLOCK_UNTRUSTED_MS: u64 = 60 * 60 * 1000;
 
 /// How far a running node's clock may be set back without any request being refused. It covers
 /// months of drift without a time server. Beyond it the clock counts as behind.
@@ -79,7 +79,7 @@ pub const ISSUED_AHEAD_MS_MAX: u64 = 15 * 60_000;
 pub const CLOCK_SAVE_INTERVAL_MS: u64 = 240_000;
 
 /// A node trusts its clock at a start if it is at most this far ahead of the saved time, as after a
-/// reboot. Otherwise the saved time counts for deletions for [`CLOCK_DISTRUST_MS`], unless its
+/// reboot. Otherwise the saved time counts for deletions for [`CLOCK_UNTRUSTED_MS`], unless its
 /// peers or an operator confirm the clock.
 pub const CLOCK_START_GAP_MS_MAX: u64 = 5 * 60_000;
 

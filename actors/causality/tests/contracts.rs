@@ -128,7 +128,7 @@ fn the_hash_that_anti_entropy_compares_never_changes() {
 fn the_schedule_keeps_only_the_moment_of_an_expiry() {
     let expiry = Expiry::after(
         ClusterTime {
-            distrusted_ms: 200,
+            untrusted_ms: 200,
             ..WallMs(500).into()
         },
         100,

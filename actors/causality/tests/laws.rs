@@ -85,7 +85,7 @@ fn the_bound_of_an_item_holds_for_the_longest_numbers_too() {
     let at = WallMs(EXPIRY_UNIX_MS_MAX - 1);
     let expiry = Expiry::after(
         ClusterTime {
-            distrusted_ms: at.0,
+            untrusted_ms: at.0,
             ..at.into()
         },
         1,

@@ -167,12 +167,12 @@ struct Announcer {
     pass: ExpiryPass,
 }
 
-/// Wakes the followers of the values whose time to live has begun and ended during a distrusted
+/// Wakes the followers of the values whose time to live has begun and ended during an untrusted
 /// jump. Such a value is hidden but not deleted yet, and followers learn only of commits.
 async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<(), String> {
     let ClusterTime {
         latest,
-        distrusted_ms: jump_ms,
+        untrusted_ms: jump_ms,
         deletes_upto,
         ..
     } = shards.time().now();

@@ -10,9 +10,9 @@ fn message() -> impl Strategy<Value = Message> {
         any::<i64>(),
         prop::collection::vec(any::<u8>(), 0..200),
     )
-        .prop_map(|(wall_ms, distrusted_ms, packet)| Message::Gossip {
+        .prop_map(|(wall_ms, untrusted_ms, packet)| Message::Gossip {
             wall_ms,
-            distrusted_ms,
+            untrusted_ms,
             packet,
         });
     let about = (".{0,40}", ".{0,40}")
@@ -50,7 +50,7 @@ proptest! {
 fn the_bytes_of_messages_never_change() {
     let gossip = Message::Gossip {
         wall_ms: 300,
-        distrusted_ms: 9,
+        untrusted_ms: 9,
         packet: vec![7, 8],
     };
     assert_eq!(hex::encode(gossip.encode()), "00ac0212020708");

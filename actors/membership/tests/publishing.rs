@@ -58,7 +58,7 @@ impl Watcher {
             Now {
                 monotone: self.now,
                 wall: WallMs(WALL_MS),
-                distrusted_ms: 0,
+                untrusted_ms: 0,
             },
             event,
         )

@@ -159,7 +159,7 @@ impl World {
             Now {
                 monotone: self.now,
                 wall,
-                distrusted_ms: 0,
+                untrusted_ms: 0,
             },
             event,
         );

@@ -430,7 +430,7 @@ impl Plan {
             .abs_diff(errors().fold(0, i64::min))
     }
 
-    /// Whether a node may doubt its clock, and so let values expire late.
+    /// Whether a clock may be untrusted, and so let values expire late.
     pub(crate) fn upsets_clocks(&self) -> bool {
         let upsets = |it: &Episode| {
             it.clock_error_ms != 0 || matches!(it.event, Event::Night | Event::Sleep)

@@ -34,7 +34,7 @@ fn difference(run: &Run, layout: &Layout, name: &str) -> Option<String> {
 
 fn garbage(run: &Run) -> Option<String> {
     let collects = run.plan.tombstone_delay_ms < TOMBSTONE_DELAY_MS_DEFAULT;
-    // A node that doubts its clock deletes up to an hour late.
+    // A node whose clock is untrusted deletes up to an hour late.
     let due = if run.plan.upsets_clocks() {
         WallMs(0)
     } else {
