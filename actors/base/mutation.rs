@@ -203,6 +203,8 @@ mutations! {
     RevocationsReplacedByRead,
     /// A node hides values by its own clock instead of the cluster's time.
     HiddenByOwnClock,
+    /// After a sleep, a node hides values as late as it deletes them.
+    HiddenByTrustedTime,
     /// A time to live counts from the clock of the node that receives the write.
     TtlFromOwnClock,
     /// A replica deletes expired values without a majority of the clocks.

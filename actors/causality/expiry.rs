@@ -18,8 +18,8 @@ const UNTRUSTED_SHIFT: u32 = MOMENT_BITS + u32::BITS;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Expiry {
     unix_ms: u64,
-    /// [`ClusterTime::untrusted_ms`] when the value's time to live began. By the trusted clocks,
-    /// the value has lived for that time so much earlier. At most `unix_ms`.
+    /// [`ClusterTime::untrusted_ms`] when the value's time to live began. By the earliest time, the
+    /// value has lived for that time so much sooner. At most `unix_ms`.
     untrusted_ms: u64,
     /// The time to live in seconds, rounded up. Zero if the client has named the moment itself, or
     /// has asked for more than the 136 years that fit.
@@ -79,19 +79,19 @@ impl Expiry {
     pub fn left_ms(self, time: ClusterTime) -> u64 {
         self.moment()
             .0
-            .saturating_sub(self.certainly_reached(time).max(time.earliest).0)
+            .saturating_sub(self.certainly_reached(time).0)
     }
 
     /// The time that has come for this value whichever of the clocks is right. If its time to live
-    /// began after an untrusted jump, that is the time after the jump, as long as the trusted
-    /// clocks have advanced as much.
+    /// began at the later of two times, as after a clock was set back, both must have advanced by
+    /// it.
     fn certainly_reached(self, time: ClusterTime) -> WallMs {
         // Without a jump, the latest time is ahead only by the transit of the clocks.
         let after_jump = time
             .latest
             .ok()
             .filter(|latest| latest.0 > time.earliest.0 + CLOCK_JUMP_MS_MIN);
-        WallMs(time.agreed.0.saturating_add(self.untrusted_ms))
+        WallMs(time.earliest.0.saturating_add(self.untrusted_ms))
             .min(after_jump.unwrap_or(time.earliest))
     }
 

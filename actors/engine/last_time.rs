@@ -1,8 +1,8 @@
 //! The file `last-time` in `metadata_dir`. With it, a node notices that it starts with a wrong
-//! clock, and remembers a jump that it distrusts.
+//! clock, and remembers that its clock is untrusted.
 //!
 //! ```text
-//! 1798761600000 0 0 1798761600000     the fields of `SavedTime` in their order, in milliseconds
+//! 1798761600000 0 1798761600000     the fields of `SavedTime` in their order, in milliseconds
 //! ```
 
 use std::io::ErrorKind;
@@ -77,12 +77,11 @@ async fn save(
     SavedTime {
         trusted,
         waited_ms,
-        jump_ms,
         highest,
     }: SavedTime,
 ) {
     let file = file.clone();
-    let text = format!("{} {waited_ms} {jump_ms} {}\n", trusted.0, highest.0);
+    let text = format!("{} {waited_ms} {}\n", trusted.0, highest.0);
     if let Ok(Err(error)) = blocking::run(move || file.save(text.into_bytes())).await {
         log::debug!("cannot write the file `{FILE}`: {error}");
     }
@@ -112,7 +111,6 @@ fn parse(text: &str) -> Option<SavedTime> {
     Some(SavedTime {
         trusted,
         waited_ms,
-        jump_ms: numbers.next().unwrap_or(Some(0))?,
         highest: WallMs(numbers.next().unwrap_or(Some(0))?),
     })
 }

@@ -38,13 +38,8 @@ impl LeaderTime {
             .filter(|_| delay_ms > 0)
             .unwrap_or_default();
 
-        // After a jump, `jobs` follows the old time while the clock is untrusted, and then the new one. A
-        // delay is dated by the time that counts when it is over.
-        let mut start_ms = latest.min(self.wall).0;
-        if delay_ms <= self.cluster.wait_left_ms {
-            start_ms = start_ms.saturating_sub(self.cluster.untrusted_ms);
-        }
-        start_ms.max(self.jobs.0).saturating_add(delay_ms)
+        let start = latest.min(self.wall).max(self.jobs);
+        start.0.saturating_add(delay_ms)
     }
 }
 

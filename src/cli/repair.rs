@@ -50,15 +50,14 @@ enum Repair {
     /// Let this node take part in reads again after a data loss, although it was not compared with
     /// all other replicas
     LostData,
-    /// Confirm that the clock is right after a jump or a long stop, so that values expire by it at
-    /// once, and no revocation, time to live or job stays dated in the future
+    /// Confirm that the clock is right after a jump or a long stop, so that expired values are
+    /// deleted at once, and no revocation, time to live or job stays dated in the future
     TrustClock,
 }
 
 /// The warning that an operator must confirm for `trust-clock`.
 const CLOCK_WARNING: &str = "\
 Values that have expired by the new time are deleted for good, even if the clock is set back later.
-Leases and delays of jobs may end at once.
 Times to live, leases and delays whose start is dated in the future start now.
 Is the clock right?";
 

@@ -744,12 +744,12 @@ fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
     const NEXT_STEP: &str = "correct the clock, or confirm it with `troupe repair trust-clock`";
     let untrusted = clock.untrusted();
     let mut report = JobReport::default();
+    let ahead_ms = match untrusted.set_back_ms {
+        Some(set_back_ms) => -(set_back_ms as f64),
+        None => untrusted.gap_ms.unwrap_or(0) as f64,
+    };
     let help = "How far the wall clock is from the time that this node trusts.";
-    report.statistic(
-        "clock_untrusted_seconds",
-        help,
-        untrusted.jump_ms.unwrap_or(0) as f64 / 1000.0,
-    );
+    report.statistic("clock_untrusted_seconds", help, ahead_ms / 1000.0);
 
     if clock.now().latest.is_err() {
         report.findings.push(FindingKind::TimeUnknown.found(format!(
@@ -762,26 +762,23 @@ fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobReport {
             "this node's clock is behind, and needs {} to reach the last time that the node trusted: {NEXT_STEP}",
             duration(mark.0.saturating_sub(wall_now().0) / 1000)
         );
-        report
-            .findings
-            .push(FindingKind::ClockJumped.found(text).about("back"));
-    } else if let Some(jump_ms) = untrusted.jump_ms {
-        let side = if jump_ms > 0 { "ahead" } else { "back" };
+        report.findings.push(FindingKind::ClockJumped.found(text));
+    } else if let Some(set_back_ms) = untrusted.set_back_ms {
         let text = format!(
-            "this node's clock has jumped {side} by {} s, and values may expire late: {NEXT_STEP}",
-            jump_ms.unsigned_abs() / 1000
+            "this node's clock has jumped back by {} s, and values may expire late: {NEXT_STEP}",
+            set_back_ms / 1000
         );
-        report
-            .findings
-            .push(FindingKind::ClockJumped.found(text).about(side));
+        report.findings.push(FindingKind::ClockJumped.found(text));
     }
 
-    if let Some(gap_ms) = untrusted.start_gap_ms.filter(|_| is_deletion_held_back) {
-        report.findings.push(FindingKind::ClockUntrusted.found(format!(
-            "by its clock, this node was stopped for {}: for an hour, expired values are hidden but keep their space, \
-             and range polls learn of them late: {NEXT_STEP}",
-            duration(gap_ms / 1000)
-        )));
+    if let Some(gap_ms) = untrusted.gap_ms.filter(|_| is_deletion_held_back) {
+        report
+            .findings
+            .push(FindingKind::ClockUntrusted.found(format!(
+                "by its clock, this node was stopped or asleep for {}: for an hour, expired values \
+             are hidden but keep their space: {NEXT_STEP}",
+                duration(gap_ms / 1000)
+            )));
     }
     report
 }

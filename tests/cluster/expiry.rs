@@ -61,8 +61,10 @@ impl Clocked {
     /// Sets a node's clock, and waits until the node has noticed the jump.
     fn jump(&self, at: usize, offset: &str) {
         self.set(at, offset);
-        wait_for_text("troupe repair trust-clock", || {
-            self.cluster.command(at, &["status"])
+        wait_until("the clock is untrusted", || {
+            let metrics = self.cluster.admin(at).metrics();
+            let is_trusted = metrics.contains("\ntroupe_clock_untrusted_seconds 0\n");
+            (!is_trusted).then_some(()).ok_or_else(String::new)
         });
     }
 
@@ -154,10 +156,15 @@ fn a_single_node_deletes_nothing_after_a_jump_until_an_operator_confirms_it() {
     // Once this value is deleted, a pass has run after the jump.
     put(&client, "short", "expires", now_s() + 1);
     clocked.wait_until_deleted(0, 1);
+    wait_until_shown(&client, false);
+    clocked.set(0, "+0");
     wait_until_shown(&client, true);
 
+    clocked.jump(0, AHEAD);
+    wait_for_text("troupe repair trust-clock", || {
+        clocked.cluster.command(0, &["status"])
+    });
     clocked.trust(0);
-    wait_until_shown(&client, false);
     clocked.wait_until_deleted(0, 2);
 }
 
@@ -177,23 +184,34 @@ fn a_lease_that_begins_after_a_jump_ends_in_time_and_older_values_stay() {
         // A clock that is untrusted keeps the write from discarding the lease, which no read shows
         // beside it.
         assert!(client.write("pk", sk, None, "next").holds(&[Some("next")]));
-        assert!(
-            client
-                .write("pk", "live", None, "beside")
-                .holds(&[Some("v"), Some("beside")])
-        );
+        client.write("pk", "live", None, "beside");
         clocked.restart(0, AHEAD);
         clocked.cluster.wait_until_served(0);
     }
-    check_a_poll_receives_an_expiry(&clocked.cluster.client(0));
+    let client = clocked.cluster.client(0);
+    check_a_poll_receives_an_expiry(&client);
+
+    clocked.set(0, "+0");
+    wait_until("the older value is shown again", || {
+        match get(&client, "live") {
+            answer if Item::of_answer(&answer).holds(&[Some("v"), Some("beside")]) => Ok(()),
+            answer => Err(answer.to_string()),
+        }
+    });
 }
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_follower_learns_of_the_end_of_a_lease_that_began_after_a_jump() {
+fn a_follower_learns_of_the_values_that_end_during_a_sleep_and_after_it() {
     let clocked = Clocked::start(1);
     let client = clocked.cluster.client(0);
+    put(&client, "live", "ttl", TTL_S);
+    let before = client.poll_range("pk", &json!({})).expect(200).json();
     clocked.jump(0, AHEAD);
+    let poll = json!({ "seenMarker": before["seenMarker"], "timeout": 30 });
+    let after = client.poll_range("pk", &poll).expect(200).json();
+    assert_eq!(after["items"][0]["v"], json!([null]));
+
     // A busy machine may take longer than the lease lasts, so its life grows until it is seen.
     let seen_in_time = |ttl: u64| {
         let prefix = format!("lease {ttl}.");
@@ -227,7 +245,7 @@ fn a_single_node_that_starts_with_a_clock_far_ahead_hides_values_and_deletes_non
     // A second start does not take the time of the first one for right.
     for _ in 0..2 {
         let client = restart(&mut clocked, AHEAD);
-        wait_for_text("this node was stopped for", || {
+        wait_for_text("this node was stopped or asleep for", || {
             clocked.cluster.command(0, &["status"])
         });
         wait_until_shown(&client, false);
@@ -702,15 +720,11 @@ fn a_new_cluster_that_was_made_with_a_clock_ahead_locks_nobody_out() {
 fn followers_receive_the_values_that_a_clock_ahead_had_hidden() {
     let queries: [&[(&str, &str)]; 2] = [&[("partitions", r#"["pk"]"#)], &[]];
     for nodes in [1, 3] {
-        let mut clocked = Clocked::start(nodes);
+        let clocked = Clocked::start(nodes);
         put(&clocked.cluster.client(0), "live", "ttl", TTL_S);
         let contents = clocked.cluster.client(0).contents();
 
-        // A single node hides nothing after a jump, only after a start.
-        match nodes {
-            1 => clocked.restart(0, "+14m"),
-            _ => (0..nodes).for_each(|at| clocked.jump(at, "+14m")),
-        }
+        (0..nodes).for_each(|at| clocked.jump(at, "+14m"));
         (0..nodes).for_each(|at| clocked.cluster.wait_until_served(at));
         let client = clocked.cluster.client(0);
         wait_until_shown(&client, false);

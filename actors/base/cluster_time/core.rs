@@ -33,10 +33,9 @@ pub struct ClusterTime {
     /// The median of the known clocks, or the later of the two in the middle. A time to live begins
     /// at it.
     pub latest: Result<WallMs, TimeUnknown>,
-    /// How much of `latest` is untrusted, because clocks have jumped or nodes were stopped for long.
+    /// How far `latest` is after `earliest` because of an untrusted clock: this node's was set
+    /// back, or one of two has leapt ahead. Zero if the clocks agree.
     pub untrusted_ms: u64,
-    /// How long this node's clock is untrusted. Then `earliest` may leap ahead by `untrusted_ms`.
-    pub wait_left_ms: u64,
     /// The time for clients: this node's clock, unless it is behind or outvoted by more than
     /// [`CLOCK_OFF_MS`].
     pub estimate: WallMs,
@@ -87,7 +86,6 @@ impl From<WallMs> for ClusterTime {
             earliest: now,
             latest: Ok(now),
             untrusted_ms: 0,
-            wait_left_ms: 0,
             estimate: now,
         }
     }
@@ -232,12 +230,12 @@ impl ClockCore {
             self.trust(now);
         }
 
-        // The stop was as long as it seemed, if the peers trust a time that is as late.
+        // A stop or a sleep was as long as it seemed, if the peers trust a time that is as late.
         let earliest = self.own.earliest();
         let has_reached =
             |peer: &PeerClock| !peer.is_behind() && !is_ahead(earliest, peer.trusted());
         if !self.own.has_gone_back() && self.is_confirmed(has_reached) {
-            self.own.confirm_stop();
+            self.own.confirm_gaps();
         }
     }
 
@@ -364,7 +362,7 @@ impl ClockEstimate {
         let wall = offset(now.wall, now);
         let earliest = lower_median(&self.peers_earliest, own.earliest());
         let median = upper_median(&self.peers_earliest, own.latest().unwrap_or(own.earliest()));
-        let trusted_median = upper_median(&self.peers_trusted, own.certain());
+        let trusted_median = upper_median(&self.peers_trusted, own.certain()).max(earliest);
         let latest = self.latest(own.latest().unwrap_or(NO_BOUND), wall, median);
 
         // A clock that is behind has no vote: it may be right, and the time before it wrong.
@@ -390,6 +388,7 @@ impl ClockEstimate {
         let hides_upto = time(earliest);
         mutation!(DeletedByOwnClock => let deletes_upto = time(own.earliest()));
         mutation!(HiddenByOwnClock => let hides_upto = time(own.earliest()));
+        mutation!(HiddenByTrustedTime => let hides_upto = deletes_upto);
         mutation!(TtlFromOwnClock => let latest = latest.map(|_| own.earliest()));
 
         ClusterTime {
@@ -407,12 +406,11 @@ impl ClockEstimate {
             } else {
                 0
             },
-            wait_left_ms: own.wait_left_ms(now),
             estimate: time(estimate),
         }
     }
 
-    /// Why this node distrusts its clock at `now`.
+    /// Why this node's clock is untrusted at `now`.
     pub fn untrusted(&self, now: ClockReading) -> UntrustedClock {
         self.own.at(now).untrusted()
     }

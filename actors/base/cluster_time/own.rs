@@ -18,13 +18,13 @@ pub struct ClockReading {
     pub monotonic_ms: u64,
 }
 
-/// Why a node distrusts its own wall clock.
+/// Why a node's own wall clock is untrusted. All fields are `None` if it is trusted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UntrustedClock {
-    /// How far the clock is ahead of the time that the node trusts (or behind it, if negative).
-    pub jump_ms: Option<i64>,
-    /// How long the node was stopped by that clock.
-    pub start_gap_ms: Option<u64>,
+    /// How far the clock has been set back.
+    pub set_back_ms: Option<u64>,
+    /// How far it has moved ahead in stops and leaps. Deletion lags by this much.
+    pub gap_ms: Option<u64>,
     /// The time that a clock which is behind has to pass.
     pub mark: Option<WallMs>,
 }
@@ -34,10 +34,8 @@ pub struct UntrustedClock {
 pub struct SavedTime {
     /// The latest time that had certainly come.
     pub trusted: WallMs,
-    /// How long the node has run with an untrusted clock; zero if the clock is trusted.
+    /// How long the node has run since an untrusted stop or leap; zero only if there is none.
     pub waited_ms: u64,
-    /// How far its clock had jumped ahead, if it untrusted that; otherwise zero.
-    pub jump_ms: u64,
     /// The highest time by which the node may have dated something, since the last correction.
     pub highest: WallMs,
 }
@@ -46,7 +44,7 @@ impl SavedTime {
     /// Whether the clock has jumped or the time has gone back since `before`, so that saving must
     /// not wait.
     pub fn has_jumped_since(&self, before: &SavedTime) -> bool {
-        self.jump_ms.abs_diff(before.jump_ms) > CLOCK_JUMP_MS_MIN
+        (before.waited_ms == 0 && self.waited_ms > 0)
             || before.trusted.0.saturating_sub(self.trusted.0) > CLOCK_OFF_MS
             || self.highest.0.abs_diff(before.highest.0) > CLOCK_CORRECTION_MS_MAX
     }
@@ -57,10 +55,10 @@ impl SavedTime {
 pub(super) struct OwnClock {
     /// The wall clock at the last reading.
     wall: i64,
-    /// The wall clock as if it had not jumped.
-    without_jump: i64,
-    /// The time as if the node had not been stopped either; `None` unless the stop is untrusted.
-    without_stop: Option<i64>,
+    /// The wall clock as if it had not been set back.
+    without_set_back: i64,
+    /// The time as if none had passed in stops and leaps ahead; `None` unless these are untrusted.
+    without_gaps: Option<i64>,
     /// The monotonic time from which the wall clock is believed.
     trusted_from_ms: u64,
     behind: Option<Behind>,
@@ -81,8 +79,8 @@ impl OwnClock {
         let wall = offset(now.wall, now);
         OwnClock {
             wall,
-            without_jump: wall,
-            without_stop: None,
+            without_set_back: wall,
+            without_gaps: None,
             trusted_from_ms: 0,
             behind: None,
         }
@@ -95,7 +93,7 @@ impl OwnClock {
         let starts_behind = is_behind(clock.wall, before);
         mutation!(OldClockTrustedAtStart => let starts_behind = false);
         if starts_behind {
-            clock.without_jump = before;
+            clock.without_set_back = before;
             clock.behind = Some(Behind {
                 mark: saved.trusted,
                 since_start: true,
@@ -103,21 +101,14 @@ impl OwnClock {
             return clock;
         }
 
-        // A jump stays untrusted, unless the clock was set back during the stop.
-        let has_jumped = saved.jump_ms > 0;
-        let without_jump = clock.wall.saturating_sub_unsigned(saved.jump_ms);
-        if has_jumped && !is_ahead(before, without_jump) {
-            clock.without_jump = without_jump;
-        }
-
-        // A long stop looks like a clock that is ahead. One that has jumped may have done so again.
-        let stop_ms_max = if has_jumped {
+        // A long stop looks like a clock that is ahead. No stop makes an untrusted clock trusted.
+        let stop_ms_max = if saved.waited_ms > 0 {
             CLOCK_JUMP_MS_MIN
         } else {
             CLOCK_START_GAP_MS_MAX
         };
-        let is_long = clock.without_jump > before.saturating_add_unsigned(stop_ms_max);
-        clock.without_stop = is_long.then_some(before);
+        let is_long = clock.wall > before.saturating_add_unsigned(stop_ms_max);
+        clock.without_gaps = is_long.then_some(before);
 
         // The hour goes on through a restart. But a clock that has moved further than that during
         // the stop shows a time which nobody has had a chance to correct.
@@ -131,7 +122,11 @@ impl OwnClock {
     pub(super) fn at(mut self, now: ClockReading) -> OwnClock {
         let certain_before = time(self.certain(), now);
         let wall = offset(now.wall, now);
-        if is_jump(self.wall, wall) {
+
+        // A time server that steps the clock every few minutes must not prolong the hour for ever.
+        let is_untrusted = is_jump(self.proven(), self.wall);
+        let hour_goes_on = is_untrusted && self.wall.abs_diff(wall) <= CLOCK_OFF_MS;
+        if is_jump(self.wall, wall) && !hour_goes_on {
             self.trusted_from_ms = now.monotonic_ms + CLOCK_UNTRUSTED_MS;
         }
         self.wall = wall;
@@ -160,33 +155,38 @@ impl OwnClock {
         let is_old = is_far_before(self.proven());
         mutation!(CorrectionTakenForOldClock => let is_old = is_behind(wall, self.proven()));
         self.behind = is_old.then_some(behind);
+
+        let has_returned = !is_jump(self.proven(), wall);
         let has_passed_mark = self.behind.is_some() && behind.mark <= now.wall;
-        if has_passed_mark || self.trusted_from_ms <= now.monotonic_ms {
+        if has_returned || has_passed_mark || self.trusted_from_ms <= now.monotonic_ms {
             return OwnClock::trusted(now);
         }
 
-        // The clock has left a time that was never trusted: it was ahead at the start.
-        let started_ahead = self.behind.is_none() && is_far_before(self.without_jump);
-        mutation!(WrongStartTimeKept => let started_ahead = false);
-        if started_ahead {
-            self.without_jump = wall.max(self.proven());
+        // The clock has left a time that was never trusted: it was wrong after a stop or a leap.
+        let was_ahead = self.behind.is_none() && is_far_before(self.without_set_back);
+        mutation!(WrongStartTimeKept => let was_ahead = false);
+        if was_ahead {
+            self.without_set_back = wall.max(self.proven());
         }
 
-        // Drift is followed, and a clock that has jumped back to its old time is right again.
-        if !is_jump(self.without_jump, wall) {
-            self.without_jump = wall;
+        // A leap ahead is a stop: the machine has probably slept.
+        if is_ahead(wall, self.without_set_back) {
+            self.without_gaps = Some(self.proven());
+        }
+        if !is_ahead(self.without_set_back, wall) {
+            self.without_set_back = wall;
         }
         self
     }
 
-    /// Trusts the length of the stop.
-    pub(super) fn confirm_stop(&mut self) {
-        self.without_stop = None;
+    /// Trusts the length of the stops and leaps.
+    pub(super) fn confirm_gaps(&mut self) {
+        self.without_gaps = None;
     }
 
     /// Whether the wall clock is more than [`CLOCK_OFF_MS`] earlier than the node expected.
     pub(super) fn has_gone_back(&self) -> bool {
-        is_behind(self.wall, self.without_jump)
+        is_behind(self.wall, self.without_set_back)
     }
 
     /// The offset that the time has reached, whatever the wall clock has done.
@@ -194,52 +194,47 @@ impl OwnClock {
         self.earliest().min(self.proven())
     }
 
-    /// The offset that the time has reached, if the clock was right at the start.
+    /// The offset that the time has reached, if the clock was right after each stop and leap.
     pub(super) fn earliest(&self) -> i64 {
         match self.behind {
             Some(_) => self.proven(),
-            None => self.wall.min(self.without_jump),
+            None => self.wall,
         }
     }
 
     /// The offset that the time has not passed; `None` if the clock is behind.
     pub(super) fn latest(&self) -> Option<i64> {
-        let later = self.wall.max(self.without_jump);
-        self.behind.is_none().then_some(later)
-    }
-
-    /// How long it takes until the wall clock is believed, unless it jumps again.
-    pub(super) fn wait_left_ms(&self, now: ClockReading) -> u64 {
-        self.trusted_from_ms.saturating_sub(now.monotonic_ms)
+        self.behind.is_none().then_some(self.without_set_back)
     }
 
     pub(super) fn untrusted(&self) -> UntrustedClock {
-        let jump_ms = self.wall - self.without_jump;
+        let set_back_ms = self.without_set_back.abs_diff(self.wall);
         let gap_ms = self.earliest().abs_diff(self.certain());
         UntrustedClock {
-            jump_ms: (jump_ms != 0).then_some(jump_ms),
-            start_gap_ms: (gap_ms > 0).then_some(gap_ms),
+            set_back_ms: (set_back_ms > 0).then_some(set_back_ms),
+            gap_ms: (gap_ms > 0).then_some(gap_ms),
             mark: self.behind.map(|behind| behind.mark),
         }
     }
 
     pub(super) fn to_save(self, now: ClockReading, highest: WallMs) -> SavedTime {
         let waited_ms = if self.certain() < self.wall {
-            CLOCK_UNTRUSTED_MS.saturating_sub(self.wait_left_ms(now))
+            let left_ms = self.trusted_from_ms.saturating_sub(now.monotonic_ms);
+            CLOCK_UNTRUSTED_MS.saturating_sub(left_ms).max(1)
         } else {
             0
         };
         SavedTime {
             trusted: self.untrusted().mark.unwrap_or(time(self.certain(), now)),
             waited_ms,
-            jump_ms: (self.wall - self.without_jump).max(0).cast_unsigned(),
             highest,
         }
     }
 
     /// The last trusted time, plus the time for which the node has run since.
     fn proven(&self) -> i64 {
-        self.without_jump.min(self.without_stop.unwrap_or(i64::MAX))
+        self.without_set_back
+            .min(self.without_gaps.unwrap_or(i64::MAX))
     }
 }
 

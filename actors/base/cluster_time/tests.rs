@@ -99,7 +99,7 @@ fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_u
     core.tick(almost);
     assert_eq!(errors(&core, almost), [DAY, DAY, 0]);
     assert_eq!(
-        core.estimate().untrusted(almost).start_gap_ms,
+        core.estimate().untrusted(almost).gap_ms,
         Some(DAY.cast_unsigned())
     );
     assert_eq!(
@@ -114,7 +114,7 @@ fn a_single_node_that_starts_far_ahead_deletes_by_its_last_time_for_an_hour_or_u
         restarted
             .estimate()
             .untrusted(reading(0, DAY))
-            .start_gap_ms
+            .gap_ms
             .is_some()
     );
     restarted.tick(reading(1, DAY));
@@ -160,15 +160,11 @@ fn a_restart_keeps_a_jump_untrusted_for_the_rest_of_its_hour() {
         let saved = core.to_save(reading(9000, jump));
         assert!(saved.has_jumped_since(&core.to_save(reading(0, 0))));
         let mut core = restarted(saved, 9500, jump);
-        assert_eq!(errors(&core, reading(9500, jump)), [0, jump, 0]);
-        assert_eq!(
-            core.estimate().own_report(reading(9500, jump)),
-            jumped(9500, jump)
-        );
+        assert_eq!(errors(&core, reading(9500, jump)), [jump, jump, -500]);
         core.tick(reading(CLOCK_UNTRUSTED_MS + 499, jump));
         assert_eq!(
             errors(&core, reading(CLOCK_UNTRUSTED_MS + 499, jump)),
-            [0, jump, 0]
+            [jump, jump, -500]
         );
         core.tick(reading(CLOCK_UNTRUSTED_MS + 500, jump));
         assert_eq!(
@@ -232,7 +228,8 @@ fn a_peer_that_dies_while_it_distrusts_a_jump_holds_deletion_back_for_an_hour() 
 #[test]
 fn a_time_to_live_records_how_much_of_its_start_is_untrusted() {
     let untrusted = |core: &ClockCore, own| core.estimate().at(reading(5, own)).untrusted_ms;
-    assert_eq!(untrusted(&node(0, &[]), DAY), DAY.cast_unsigned());
+    assert_eq!(untrusted(&node(0, &[]), -5000), 5000);
+    assert_eq!(untrusted(&node(0, &[]), DAY), 0, "a leap leaves one time");
     assert_eq!(untrusted(&node(0, &[]), -DAY), 0);
     assert_eq!(
         untrusted(&node(0, &[Some(0), Some(0)]), DAY),
@@ -290,7 +287,7 @@ fn a_leap_of_the_clock_is_taken_for_a_suspension_until_a_peer_is_heard() {
 
     let mut slept = core.clone();
     report(&mut slept, reading(3, DAY), peer(0), trusted(3, DAY));
-    assert_eq!(errors(&slept, reading(3, DAY)), [0, DAY, 0]);
+    assert_eq!(errors(&slept, reading(3, DAY)), [DAY, DAY, 0]);
 
     let later_ms = 2 * CLOCK_UNTRUSTED_MS;
     core.tick(reading(later_ms, DAY));
@@ -375,10 +372,13 @@ fn most_clocks_must_be_set_before_a_cluster_knows_the_time() {
 fn a_saved_time_that_was_wrong_gives_way_to_the_peers() {
     let mut core = restarted(node(DAY, &[]).to_save(reading(0, DAY)), 0, 0);
     core.set_peers([peer(0), peer(1)]);
-    for (number, jump_ms) in [(0, Some(-DAY)), (1, None)] {
+    for (number, set_back_ms) in [(0, Some(DAY.cast_unsigned())), (1, None)] {
         report(&mut core, reading(0, 0), peer(number), trusted(0, 0));
         core.tick(reading(0, 0));
-        assert_eq!(core.estimate().untrusted(reading(0, 0)).jump_ms, jump_ms);
+        assert_eq!(
+            core.estimate().untrusted(reading(0, 0)).set_back_ms,
+            set_back_ms
+        );
     }
 }
 
@@ -413,11 +413,11 @@ fn the_transit_of_reports_shortens_no_time_to_live() {
 }
 
 #[test]
-fn a_single_node_distrusts_a_jump_for_an_hour() {
+fn a_single_node_serves_by_a_leap_at_once_and_deletes_by_it_after_an_hour() {
     let mut core = node(0, &[]);
     assert_eq!(
         errors(&core, reading(5, DAY)),
-        [0, DAY, 0],
+        [DAY, DAY, 0],
         "also before it has ticked"
     );
     core.tick(reading(10, DAY));
@@ -425,8 +425,8 @@ fn a_single_node_distrusts_a_jump_for_an_hour() {
     assert_eq!(
         core.estimate()
             .untrusted(reading(9 + CLOCK_UNTRUSTED_MS, DAY))
-            .jump_ms,
-        Some(DAY)
+            .gap_ms,
+        Some(DAY.cast_unsigned())
     );
     core.tick(reading(10 + CLOCK_UNTRUSTED_MS, DAY));
     assert_eq!(
@@ -442,14 +442,50 @@ fn another_jump_starts_the_hour_again_and_a_jump_back_ends_it() {
     core.tick(reading(CLOCK_UNTRUSTED_MS, 2 * DAY));
     assert_eq!(
         errors(&core, reading(CLOCK_UNTRUSTED_MS, 2 * DAY)),
-        [0, 2 * DAY, 0]
+        [2 * DAY, 2 * DAY, 0]
     );
     assert_eq!(
         core.estimate()
             .untrusted(reading(CLOCK_UNTRUSTED_MS, 0))
-            .jump_ms,
+            .gap_ms,
         None
     );
+}
+
+const AWAKE_MS: u64 = 45 * 60_000;
+
+#[test]
+fn a_node_that_is_never_awake_for_an_hour_serves_by_its_clock() {
+    let mut core = node(0, &[]);
+    for naps in 1..5 {
+        let slept = naps * DAY;
+        let now = reading(naps.cast_unsigned() * AWAKE_MS, slept);
+        core.tick(now);
+        assert_eq!(errors(&core, now), [slept, slept, 0]);
+        assert_eq!(
+            core.estimate().at(now).for_dots,
+            now.wall,
+            "a new tombstone is not as old as the sleep"
+        );
+    }
+}
+
+#[test]
+fn small_steps_do_not_prolong_the_hour_after_a_sleep() {
+    for woke in [DAY + 2000, DAY - 2000] {
+        let mut core = node(0, &[]);
+        core.tick(reading(0, DAY));
+        core.tick(reading(AWAKE_MS, woke));
+        assert_eq!(errors(&core, reading(AWAKE_MS, woke))[2], 0);
+        assert_eq!(errors(&core, reading(CLOCK_UNTRUSTED_MS, woke)), [woke; 3]);
+    }
+}
+
+#[test]
+fn a_clock_that_returns_from_a_short_leap_is_trusted() {
+    let mut core = node(0, &[]);
+    core.tick(reading(0, 300_000));
+    assert_eq!(errors(&core, reading(5, 0)), [0; 3]);
 }
 
 #[test]
@@ -459,7 +495,7 @@ fn a_clock_that_is_set_back_shortens_no_time_to_live() {
 }
 
 #[test]
-fn an_operator_ends_the_distrust() {
+fn an_operator_makes_a_clock_trusted() {
     let mut core = node(0, &[]);
     core.trust(reading(5, DAY));
     assert_eq!(errors(&core, reading(6, DAY)), [DAY; 3]);
@@ -553,17 +589,13 @@ fn one_of_two_clocks_that_is_far_ahead_leaves_only_the_times_between_them_unknow
 #[test]
 fn clocks_jump_or_are_ahead_only_by_more_than_right_clocks_differ() {
     for (ms, is_far) in [(CLOCK_JUMP_MS_MIN, false), (CLOCK_JUMP_MS_MIN + 1, true)] {
-        let saved = |jump_ms| SavedTime {
-            trusted: WallMs(START),
-            jump_ms,
-            ..SavedTime::default()
-        };
-        assert_eq!(saved(ms).has_jumped_since(&saved(0)), is_far);
+        let saved = |ahead_ms| node(0, &[]).to_save(reading(0, ahead_ms));
+        assert_eq!(saved(ms.cast_signed()).has_jumped_since(&saved(0)), is_far);
         assert_eq!(
             node(0, &[])
                 .estimate()
                 .untrusted(reading(0, ms.cast_signed()))
-                .jump_ms
+                .gap_ms
                 .is_some(),
             is_far
         );
@@ -622,7 +654,7 @@ fn a_long_stop_is_untrusted_until_a_majority_confirms_the_time_or_the_clock_is_b
         core.tick(reading(0, DAY));
         core.estimate()
             .untrusted(reading(0, ahead_ms))
-            .start_gap_ms
+            .gap_ms
             .is_some()
     };
     assert!(is_untrusted(&[Some(DAY), Some(DAY), None], DAY));
@@ -776,6 +808,9 @@ impl Machine {
         let time = self.time();
         if self.now.wall >= self.highest_trusted && time.current() != Ok(self.now.wall) {
             return Err(TRUST_RETURNS);
+        }
+        if time.latest.is_ok() && time.earliest != self.now.wall {
+            return Err("a node that knows the time hides values by its clock");
         }
         if self.now.wall.0 < START / 2 && time.has_passed(START) == Ok(false) {
             return Err(NOTHING_REVIVED);

@@ -62,8 +62,8 @@ pub const EXPIRY_PAUSE_FACTOR: u32 = 1;
 /// correct a running clock by less.
 pub const CLOCK_JUMP_MS_MIN: u64 = 1000;
 
-/// How long a node distrusts its wall clock after a jump, unless an operator confirms it. Values
-/// expire late meanwhile.
+/// How long a wall clock is untrusted after a jump or a long stop, unless its peers or an operator
+/// confirm it. Expired values are deleted late meanwhile.
 pub const CLOCK_UNTRUSTED_MS: u64 = 60 * 60 * 1000;
 
 /// How far a running node's clock may be set back without any request being refused. It covers

@@ -10,7 +10,7 @@ pub use self::core::{DuePage, ExpiryPass};
 
 use actix::ArbiterHandle;
 use futures_util::future::join_all;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::cluster_time::ClusterTime;
@@ -158,47 +158,63 @@ async fn pass(
     }
 }
 
-/// The search for the values that end by a clock which has jumped ahead.
+/// The search for the values that are hidden, but may not be deleted yet.
 struct Announcer {
-    jump_ms: u64,
-    /// The time after the jump at which it was noticed. No time to live that began after the jump
-    /// ends earlier.
-    since: WallMs,
+    /// [`ClusterTime::untrusted_ms`] when the search began.
+    untrusted_ms: u64,
+    /// From the earliest to the latest time of that moment. The values that end in between are
+    /// older, and still shown.
+    shown: Range<WallMs>,
+    reached: WallMs,
     pass: ExpiryPass,
 }
 
-/// Wakes the followers of the values whose time to live has begun and ended during an untrusted
-/// jump. Such a value is hidden but not deleted yet, and followers learn only of commits.
+/// Wakes the followers of the values that have ended by an untrusted clock. Such a value is hidden
+/// but not deleted yet, and followers learn only of commits.
 async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<(), String> {
     let ClusterTime {
-        latest,
-        untrusted_ms: jump_ms,
         deletes_upto,
+        agreed,
+        earliest,
+        untrusted_ms,
         ..
     } = shards.time().now();
 
-    // The search starts over if the jump has changed.
-    announcer.take_if(|known| known.jump_ms.abs_diff(jump_ms) > CLOCK_JUMP_MS_MIN);
-    let Ok(latest) = latest else { return Ok(()) };
-    if jump_ms == 0 {
+    // A little later than the value is hidden, because each reading of the clocks differs.
+    let hidden = WallMs(earliest.0.saturating_sub(EXPIRY_PASS_INTERVAL_MS));
+    let ended = WallMs(hidden.0 + untrusted_ms);
+
+    // A node that has heard no majority yet may have the only wrong clock.
+    if agreed == WallMs(0) || ended.0 <= agreed.0 + CLOCK_JUMP_MS_MIN {
+        *announcer = None;
         return Ok(());
     }
 
-    // A little later than the value is hidden, because each reading of the jump differs.
-    let ended = WallMs(latest.0.saturating_sub(EXPIRY_PASS_INTERVAL_MS));
+    // The search starts over if a clock was set back, or has returned from that.
+    announcer.take_if(|known| {
+        known.untrusted_ms.abs_diff(untrusted_ms) > CLOCK_JUMP_MS_MIN
+            || ended.0 + CLOCK_JUMP_MS_MIN < known.reached.0
+    });
     let new = || Announcer {
-        jump_ms,
-        since: ended,
+        untrusted_ms,
+        shown: hidden..ended,
+        reached: ended,
         pass: ExpiryPass::new(ended),
     };
-    let Announcer { since, pass, .. } = announcer.get_or_insert_with(new);
+    let Announcer {
+        shown,
+        reached,
+        pass,
+        ..
+    } = announcer.get_or_insert_with(new);
+    *reached = ended;
     pass.extend_to(ended);
 
     while let Some(page) = read(&**shards.store(), |snapshot| pass.next_page(snapshot))? {
         let began = monotonic_now();
         let batches = page.rows.into_iter().filter_map(|(shard, mut rows)| {
             // The shard stores an item that is not due yet as it is, which wakes its followers.
-            rows.retain(|row| !row.at.is_due(*since));
+            rows.retain(|row| !shown.contains(&row.at.moment()));
             (!rows.is_empty()).then(|| shards.expire(shard, deletes_upto, rows))
         });
         let stored: Result<(), _> = join_all(batches).await.into_iter().collect();

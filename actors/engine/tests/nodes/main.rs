@@ -57,6 +57,7 @@ const KNOWN_BUGS: &[&str] = &[
     "ClockOfWhatWasMinted --nodes 3 --workload Notes",
     "ItemFromOneReplica --nodes 3 --workload Notes",
     "AnsweredBeforeTheStore --nodes 3 --workload Jobs",
+    "HiddenByTrustedTime --scenario Days --nodes 1 --workload Sessions",
     "HiddenByOwnClock --scenario Clocks",
     "TtlFromOwnClock --scenario Clocks",
     "DeletedByOwnClock --scenario Clocks",

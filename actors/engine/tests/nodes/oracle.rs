@@ -157,7 +157,7 @@ impl ItemOracle {
             let is_overdue = self.of(key)[number]
                 .expires_ms
                 .is_some_and(|at| at + LATE_MS_MAX < began.ms);
-            if is_overdue && !run.plan.upsets_clocks() {
+            if is_overdue && run.plan.hides_on_time() {
                 run.fail(
                     Promise::DeadValuesStayDead,
                     format_args!("{key:?}: {number} has expired"),

@@ -430,7 +430,14 @@ impl Plan {
             .abs_diff(errors().fold(0, i64::min))
     }
 
-    /// Whether a clock may be untrusted, and so let values expire late.
+    /// Whether no read may show an expired value. After a sleep, an even number of clocks is split
+    /// until the gossip arrives.
+    pub(crate) fn hides_on_time(&self) -> bool {
+        let only_sleeps = self.scenario == Scenario::Days && self.clock_spread_ms() == 0;
+        !self.upsets_clocks() || (only_sleeps && matches!(self.nodes, 1 | 3))
+    }
+
+    /// Whether a clock may be untrusted, so that expired values are deleted late.
     pub(crate) fn upsets_clocks(&self) -> bool {
         let upsets = |it: &Episode| {
             it.clock_error_ms != 0 || matches!(it.event, Event::Night | Event::Sleep)
