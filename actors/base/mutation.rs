@@ -219,6 +219,8 @@ mutations! {
     ClockMarkAdvances,
     /// A node that started with a clock far ahead still reckons with that time after a correction.
     WrongStartTimeKept,
+    /// A revocation spares the credentials that were issued just before a clock was set back.
+    RevocationDatedAfterSetBack,
     /// A listing shows an expired value until its row is rewritten.
     ExpiredValueListed,
     /// The index counts an expired value until its row is rewritten.

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use troupe_base::blocking;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterClock, SavedTime};
-use troupe_base::limits::CLOCK_SAVE_INTERVAL_MS;
+use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CLOCK_SAVE_INTERVAL_MS};
 use troupe_base::process::install_clock;
 use troupe_base::whole_file::WholeFile;
 
@@ -53,7 +53,12 @@ impl TimeSaver {
             {
                 let time = clock.to_save();
                 waited_ms += CHECK_INTERVAL_MS;
-                if waited_ms >= CLOCK_SAVE_INTERVAL_MS || time.has_jumped_since(&saved) {
+
+                // After a step back, revocations need the highest time, also after a crash.
+                let is_set_back = clock.now().estimate.0 + CLOCK_JUMP_MS_MIN < time.highest.0;
+                let is_urgent =
+                    time.has_jumped_since(&saved) || (is_set_back && saved.highest < time.highest);
+                if waited_ms >= CLOCK_SAVE_INTERVAL_MS || is_urgent {
                     saved = time;
                     waited_ms = 0;
                     save(&file, saved).await;

@@ -100,8 +100,14 @@ async fn is_confirmed(router: &Router) -> bool {
 async fn revoke_all(router: &Router, control: &Control, moment: Instant) {
     loop {
         let is_assigned = router.layout().is_assigned();
-        if is_assigned && let Ok(now) = router.shards().time().now().current() {
-            let waited_ms = monotonic_now().duration_since(moment).as_millis();
+        let time = router.shards().time().now();
+        if is_assigned && let Ok(now) = time.for_revocations() {
+            // A date from before a clock was set back need not have advanced during the wait.
+            let waited_ms = if now > time.estimate {
+                0
+            } else {
+                monotonic_now().duration_since(moment).as_millis()
+            };
             let command = Command::RevokeAll {
                 key: None,
                 up_to_ms: now.0.saturating_sub(waited_ms.try_into().unwrap_or(0)),

@@ -531,26 +531,33 @@ fn tombstones_are_collected_after_a_start_with_a_clock_far_ahead() {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_clock_that_is_set_back_by_minutes_refuses_nothing_also_after_a_restart() {
+fn a_clock_that_is_set_back_by_minutes_refuses_nothing_and_spoils_no_sign_out() {
     let mut clocked = Clocked::start(1);
     clocked.restart(0, "+3m");
     clocked.cluster.wait_until_served(0);
     put(&clocked.cluster.client(0), "live", "ttl", TTL_S);
-    let check = |cluster: &Cluster| {
+    let issued = now_ms() + 3 * 60_000;
+    let check = |cluster: &Cluster, prefix: &str| {
         let client = cluster.client(0);
         put(&client, "new", "ttl", TTL_S);
         assert!(Item::of_answer(&get(&client, "live")).holds(&[Some("v")]));
-        client.revoke(&json!({ "prefix": "u/bob/" })).expect(204);
+
+        let user = client.delegated(&json!({
+            "expires": now_s() + 3600, "issued": issued, "bucket": BUCKET, "prefix": prefix, "read": true,
+        }));
+        user.get(prefix, "sk").expect(404);
+        client.revoke(&json!({ "prefix": prefix })).expect(204);
+        user.get(prefix, "sk").expect(403);
         read_as_user(cluster, 0, now_ms()).expect(404);
     };
 
     clocked.jump(0, "+0");
-    check(&clocked.cluster);
+    check(&clocked.cluster, "u/bob/");
     check_a_poll_receives_an_expiry(&clocked.cluster.client(0));
 
     clocked.restart(0, "+0");
     clocked.cluster.wait_until_served(0);
-    check(&clocked.cluster);
+    check(&clocked.cluster, "u/eve/");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::mutation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a node knows of the time: how late it is at the earliest, and at the latest. The times
-/// ascend, except `estimate`.
+/// ascend up to `latest`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterTime {
     /// Values are deleted in the background by this time: `agreed`, or this node's clock if that is
@@ -39,6 +39,8 @@ pub struct ClusterTime {
     /// The time for clients: this node's clock, unless it is behind or outvoted by more than
     /// [`CLOCK_OFF_MS`].
     pub estimate: WallMs,
+    /// The highest `estimate` since the last correction, also before a restart.
+    pub highest: WallMs,
 }
 
 /// Any time may have passed since [`ClusterTime::earliest`].
@@ -69,6 +71,25 @@ impl ClusterTime {
         is_near.then_some(self.estimate).ok_or(TimeUnknown)
     }
 
+    /// The date of a revocation that is made now. It is the [current](ClusterTime::current) time,
+    /// unless a clock was set back by up to [`CLOCK_CORRECTION_MS_MAX`]: credentials may then carry
+    /// a later date.
+    pub fn for_revocations(&self) -> Result<WallMs, TimeUnknown> {
+        let mut date = self.current()?;
+        mutation!(RevocationDatedAfterSetBack => return Ok(date));
+
+        // A date that is further ahead might lock the user out for years.
+        if self.highest.0 <= date.0 + CLOCK_CORRECTION_MS_MAX {
+            date = date.max(self.highest);
+        }
+
+        // The issuer's clock may not have been set back.
+        if self.untrusted_ms > 0 {
+            date = date.max(self.latest?);
+        }
+        Ok(date)
+    }
+
     /// Whether the time is known, and more than [`CLOCK_CORRECTION_MS_MAX`] before `then`. Values
     /// that were hidden then may be shown again, although no write has touched them.
     pub fn has_gone_back_from(&self, then: WallMs) -> bool {
@@ -87,6 +108,7 @@ impl From<WallMs> for ClusterTime {
             latest: Ok(now),
             untrusted_ms: 0,
             estimate: now,
+            highest: now,
         }
     }
 }
@@ -112,6 +134,8 @@ pub struct ClockCore {
     own: OwnClock,
     /// See [`SavedTime::highest`].
     highest: WallMs,
+    /// The offset of [`ClusterTime::estimate`] at the last tick.
+    ticked: i64,
     /// This node's offset when a peer last showed that the monotonic clock had not stood still.
     awake: i64,
     /// The offset ahead of `awake` that the wall clock has leapt to, and the monotonic time at
@@ -141,6 +165,8 @@ struct PeerClock {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClockEstimate {
     own: OwnClock,
+    highest: WallMs,
+    ticked: i64,
     awake: i64,
     /// The offsets of the peers that have reported, each list ascending: see [`PeerClock`].
     peers_earliest: Vec<i64>,
@@ -160,6 +186,7 @@ impl ClockCore {
         ClockCore {
             own: OwnClock::trusted(now),
             highest: now.wall,
+            ticked: offset(now.wall, now),
             awake: offset(now.wall, now),
             leap: None,
             peers: BTreeSet::new(),
@@ -177,9 +204,9 @@ impl ClockCore {
     /// What the next run needs.
     pub fn to_save(&self, now: ClockReading) -> SavedTime {
         let ClusterTime {
-            agreed, estimate, ..
+            agreed, highest, ..
         } = self.estimate().at(now);
-        let mut saved = self.own.at(now).to_save(now, self.highest.max(estimate));
+        let mut saved = self.own.at(now).to_save(now, highest);
 
         // The majority's time is better evidence than this node's clock.
         if agreed > WallMs(0) {
@@ -195,9 +222,13 @@ impl ClockCore {
         (current.0 + CLOCK_CORRECTION_MS_MAX < self.highest.0).then_some(current)
     }
 
-    /// The dates after `time` have been dealt with.
-    pub fn accept_set_back(&mut self, time: WallMs) {
-        self.highest = time;
+    /// A correction to `time` is recorded, so the dates that are far after it have been dealt with.
+    /// Nearer ones still count [for revocations](ClusterTime::for_revocations).
+    pub fn accept_set_back(&mut self, now: ClockReading, time: WallMs) {
+        self.tick(now);
+        if time.0 + CLOCK_CORRECTION_MS_MAX < self.highest.0 {
+            self.highest = time;
+        }
     }
 
     /// Names the other nodes whose clocks count.
@@ -210,7 +241,10 @@ impl ClockCore {
     pub fn tick(&mut self, now: ClockReading) {
         self.own = self.own.at(now);
         self.note_leap(now);
-        self.highest = self.highest.max(self.estimate().at(now).estimate);
+
+        let time = self.estimate().at(now);
+        self.highest = time.highest;
+        self.ticked = offset(time.estimate, now);
 
         // The clock of a silent peer becomes trusted too. One that was behind is forgotten.
         self.clocks.retain(|node, clock| {
@@ -321,6 +355,8 @@ impl ClockCore {
         };
         ClockEstimate {
             own: self.own,
+            highest: self.highest,
+            ticked: self.ticked,
             awake: self.awake,
             peers_earliest: ascending(|peer| Some(peer.earliest())),
             peers_trusted: ascending(|peer| (!peer.is_behind()).then(|| peer.trusted())),
@@ -381,6 +417,13 @@ impl ClockEstimate {
             _ => wall,
         };
 
+        // A clock that was set back since the last tick may have run on until just now.
+        let reached = if is_ahead(self.ticked, estimate) {
+            self.ticked
+        } else {
+            estimate
+        };
+
         let time = |offset| time(offset, now);
         let deletes_upto = agreed.map_or(WallMs(0), |agreed| {
             time(agreed.min(own.earliest()).min(wall))
@@ -407,6 +450,7 @@ impl ClockEstimate {
                 0
             },
             estimate: time(estimate),
+            highest: self.highest.max(time(reached)),
         }
     }
 

@@ -84,7 +84,7 @@ impl ClusterClock {
 
     /// See [`ClockCore::accept_set_back`].
     pub fn accept_set_back(&self, time: WallMs) {
-        self.core().accept_set_back(time);
+        self.change(|core, now| core.accept_set_back(now, time));
     }
 
     /// See [`ClockCore::set_peers`].

@@ -716,12 +716,41 @@ fn a_node_remembers_that_it_went_by_a_later_time_until_that_is_dealt_with() {
 
     for mut core in [restarted(ahead.to_save(reading(0, DAY)), 0, 0), ahead] {
         assert_eq!(core.set_back_to(right), Some(right.wall));
-        core.accept_set_back(right.wall);
+        core.accept_set_back(right, right.wall);
         assert_eq!(
             restarted(core.to_save(right), 0, 0).set_back_to(right),
             None
         );
     }
+}
+
+#[test]
+fn a_revocation_covers_what_was_issued_before_the_clock_was_set_back() {
+    const STEP: i64 = -300_000;
+    let date = |core: &ClockCore, now| core.estimate().at(now).for_revocations();
+    let mut core = node(0, &[]);
+    core.tick(reading(900, STEP));
+    let last_issue = reading(900, 0).wall;
+
+    let now = reading(60_000, STEP);
+    assert_eq!(date(&core, now), Ok(reading(60_000, 0).wall));
+
+    let restarted = restarted(core.to_save(now), 60_000, STEP);
+    core.trust(now);
+    core.accept_set_back(now, now.wall);
+    for core in [restarted, core] {
+        assert_eq!(date(&core, now), Ok(last_issue));
+        let later = reading(400_000, STEP);
+        assert_eq!(date(&core, later), Ok(later.wall));
+    }
+}
+
+#[test]
+fn a_revocation_is_not_dated_by_a_clock_that_was_far_ahead() {
+    let mut core = node(0, &[]);
+    core.tick(reading(0, DAY));
+    let now = reading(5, 0);
+    assert_eq!(core.estimate().at(now).for_revocations(), Ok(now.wall));
 }
 
 #[test]

@@ -247,12 +247,12 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
 
     let snapshot = admin.control.snapshot();
     let key = existing(&snapshot, &asked.access_key_id)?.id;
-    let now = cluster_time().current()?;
+    let up_to = cluster_time().for_revocations()?;
     let revocation = Revocation::new(
         key,
         prefix,
         bucket::existing(&snapshot, &asked.bucket_id)?,
-        snapshot.clock_corrections.date(now.0),
+        snapshot.clock_corrections.date(up_to.0),
     );
     drop(snapshot);
 

@@ -58,6 +58,7 @@ const KNOWN_BUGS: &[&str] = &[
     "ItemFromOneReplica --nodes 3 --workload Notes",
     "AnsweredBeforeTheStore --nodes 3 --workload Jobs",
     "HiddenByTrustedTime --scenario Days --nodes 1 --workload Sessions",
+    "RevocationDatedAfterSetBack --scenario Days --nodes 1 --workload Access",
     "HiddenByOwnClock --scenario Clocks",
     "TtlFromOwnClock --scenario Clocks",
     "DeletedByOwnClock --scenario Clocks",

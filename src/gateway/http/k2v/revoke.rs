@@ -57,7 +57,10 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         return Err(ApiError::MayNotRevoke);
     }
 
-    let (prefix, up_to_ms) = parse_revoke(request.body, cluster_time().current()?)?;
+    let time = cluster_time();
+    let (prefix, asked_ms) = parse_revoke(request.body, time.current()?)?;
+    let up_to_ms = asked_ms.max(time.for_revocations()?.0);
+
     let bucket = request
         .control
         .bucket(request.grant.bucket())

@@ -1,9 +1,11 @@
 //! Users with temporary credentials, who are signed out now and then.
 
 use super::{Client, Served};
+use crate::plan::Scenario;
 use crate::run::Promise;
+use std::collections::BTreeMap;
 use troupe_base::ids::PartitionKey;
-use troupe_base::limits::CUT_OFF_AFTER_MS;
+use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CUT_OFF_AFTER_MS};
 use troupe_control::{KeyId, Revocation};
 use troupe_test_engines::BUCKET;
 
@@ -11,7 +13,11 @@ pub(crate) const KEY: KeyId = KeyId::from_random([7; 12]);
 pub(super) const USERS: [&str; 2] = ["ann/", "bob/"];
 
 #[derive(Default)]
-pub(super) struct Users(Vec<SignOut>);
+pub(super) struct Users {
+    sign_outs: Vec<SignOut>,
+    /// The latest date that a backend on each machine has given to credentials.
+    issued_ms: BTreeMap<usize, u64>,
+}
 
 struct SignOut {
     user: &'static str,
@@ -22,7 +28,20 @@ struct SignOut {
 pub(super) async fn sign_out(client: &Client) -> Served {
     let Client { run, engine, .. } = client;
     let user = run.pick(&USERS);
-    let up_to_ms = engine.replicas.time().now().current()?.0;
+    let up_to_ms = engine.replicas.time().now().for_revocations()?.0;
+
+    // A node that crashes or loses its disk may forget its highest time.
+    let issued_ms = run
+        .oracles
+        .users
+        .borrow()
+        .issued_ms
+        .get(&client.machine)
+        .copied();
+    if run.plan.scenario == Scenario::Days && issued_ms > Some(up_to_ms + CLOCK_JUMP_MS_MIN) {
+        run.fail(Promise::RevocationsHold, "a sign-out spares credentials");
+    }
+
     let revocation = Revocation {
         key: KEY,
         prefix: PartitionKey::new(user).ok(),
@@ -33,7 +52,7 @@ pub(super) async fn sign_out(client: &Client) -> Served {
     engine.replicas.revoke(revocation, None).await?;
 
     run.note(format_args!("signs {user} out"));
-    run.oracles.users.borrow_mut().0.push(SignOut {
+    run.oracles.users.borrow_mut().sign_outs.push(SignOut {
         user,
         up_to_ms,
         acknowledged_ms: run.now_ms(),
@@ -53,10 +72,18 @@ pub(super) async fn authenticate(client: &Client) -> Served {
     let is_revoked = |issued_ms: u64| known.any(|it| issued_ms <= it.date.unix_ms);
     is_revoked(u64::MAX)?;
 
-    let users = run.oracles.users.borrow();
+    let mut users = run.oracles.users.borrow_mut();
+    let issued_ms = users.issued_ms.entry(client.machine).or_default();
+    *issued_ms = now.0.max(*issued_ms);
+
     let binds =
         |it: &&SignOut| it.user == user && it.acknowledged_ms + CUT_OFF_AFTER_MS < run.now_ms();
-    if let Some(issued_ms) = users.0.iter().filter(binds).map(|it| it.up_to_ms).max()
+    if let Some(issued_ms) = users
+        .sign_outs
+        .iter()
+        .filter(binds)
+        .map(|it| it.up_to_ms)
+        .max()
         && !is_revoked(issued_ms)?
     {
         run.fail(Promise::RevocationsHold, format_args!("{user} is admitted"));
