@@ -221,6 +221,8 @@ mutations! {
     WrongStartTimeKept,
     /// A revocation spares the credentials that were issued just before a clock was set back.
     RevocationDatedAfterSetBack,
+    /// A machine that was paused relies on its peers' clocks as it knew them before.
+    PauseUnnoticed,
     /// A listing shows an expired value until its row is rewritten.
     ExpiredValueListed,
     /// The index counts an expired value until its row is rewritten.

@@ -60,6 +60,11 @@ pub fn cluster_now() -> WallMs {
     cluster_time().estimate
 }
 
+/// [`ClusterClock::pauses`]. In a process that runs no node, it is zero.
+pub fn pauses() -> u64 {
+    with(|it| it.cluster_clock.get().map_or(0, ClusterClock::pauses))
+}
+
 /// Makes `clock` the one behind [`cluster_time`], unless the process has one.
 pub fn install_clock(clock: ClusterClock) {
     with(|it| _ = it.cluster_clock.set(clock));

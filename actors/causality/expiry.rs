@@ -55,6 +55,12 @@ impl Expiry {
         (self.ttl_s > 0 && starts_ahead).then_some(restarted)
     }
 
+    /// Whether it is a time to live that began more than [`CLOCK_OFF_MS`] before `now`.
+    pub fn began_long_before(self, now: WallMs) -> bool {
+        let start_ms = self.unix_ms.saturating_sub(u64::from(self.ttl_s) * 1000);
+        self.ttl_s > 0 && start_ms + CLOCK_OFF_MS < now.0
+    }
+
     /// Milliseconds since the Unix epoch.
     pub fn unix_ms(self) -> u64 {
         self.unix_ms

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use troupe_base::clock::{WallMs, monotonic_now};
-use troupe_base::cluster_time::{ClockReport, ClusterClock};
+use troupe_base::cluster_time::{ClockReport, ClusterClock, ReportSource};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::MEMBERSHIP_INBOX_MAX;
 use troupe_transport::{LinkState, PeerService, Peers, Refusal, Subsystem};
@@ -102,6 +102,35 @@ pub struct MembershipService {
     has_missed_links: Arc<AtomicBool>,
 }
 
+impl MembershipService {
+    fn note_clock(&self, peer: NodeId, report: ClockReport) {
+        let links = self.peers.links();
+        let link = links.get(&peer);
+        let source = ReportSource {
+            peer,
+            boot: link.map_or(0, |link| link.boot),
+            // The whole round trip, because one direction may take most of it.
+            transit_ms: link.and_then(|link| link.round_trip_us).unwrap_or(0) / 1000,
+        };
+        self.time.report(source, report);
+    }
+
+    /// Sends the time ahead of every answer on a new link. The peer may have been paused, and must
+    /// learn that before it acknowledges a write. Gossip from the actor could come too late.
+    fn tell_clock(&self, peer: NodeId) {
+        let ClockReport { wall, untrusted_ms } = self.time.own_report();
+        let message = Message::Gossip {
+            wall_ms: wall.0,
+            untrusted_ms,
+            packet: Vec::new(),
+        };
+        // If the link is lost again, it carries no answer either.
+        let _ = self
+            .peers
+            .tell(peer, Subsystem::Membership, message.encode());
+    }
+}
+
 impl PeerService for MembershipService {
     fn serve(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         Box::pin(std::future::ready(Err(Refusal::NotServed)))
@@ -114,18 +143,11 @@ impl PeerService for MembershipService {
                 untrusted_ms,
                 packet,
             }) => {
-                // The whole round trip, because one direction may take most of it.
-                let round_trip_us = self
-                    .peers
-                    .links()
-                    .get(&from)
-                    .and_then(|link| link.round_trip_us);
-                let report = ClockReport {
-                    wall: WallMs(wall_ms),
-                    untrusted_ms,
-                };
-                self.time
-                    .report(from, report, round_trip_us.unwrap_or(0) / 1000);
+                let wall = WallMs(wall_ms);
+                self.note_clock(from, ClockReport { wall, untrusted_ms });
+                if packet.is_empty() {
+                    return;
+                }
                 Event::Gossip {
                     from,
                     wall_ms,
@@ -160,6 +182,7 @@ impl PeerService for MembershipService {
     fn link(&self, peer: NodeId, is_up: bool) {
         self.incarnation.link(peer, is_up);
         let event = if is_up {
+            self.tell_clock(peer);
             Event::LinkUp(peer)
         } else {
             Event::LinkDown(peer)

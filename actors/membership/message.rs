@@ -24,7 +24,7 @@ pub enum Message {
         wall_ms: u64,
         /// How far that clock is ahead of the time that the sender is certain of.
         untrusted_ms: i64,
-        /// The packet from foca.
+        /// The packet from foca. Empty in the first message of a link, which only tells the time.
         #[serde(with = "serde_bytes")]
         packet: Vec<u8>,
     },

@@ -74,6 +74,13 @@ impl Applier {
                 .map_err(|_| WriteError::TimeUnknown)?;
         }
 
+        // A node that was paused has dated this. It would not acknowledge the outcome, but a
+        // repetition with the same id would.
+        let mut expiries = operations.iter().filter_map(ItemOperation::expiry);
+        if expiries.any(|expiry| expiry.began_long_before(self.now.cluster.earliest)) {
+            return Err(WriteError::TimeUnknown);
+        }
+
         // All conditions see the items as they were before the transaction.
         let failure =
             |operation: &ItemOperation| failure(operation, &self.shown(old(&operation.sort_key)));

@@ -1,12 +1,13 @@
 //! A leader whose disk stalls while it pauses.
 
+use crate::apply::{Applier, ItemsByKey};
 use crate::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm};
 use crate::{LeaderTime, QueuedTransaction};
 use std::collections::VecDeque;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClockCore, ClockReading, ClusterTime};
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey};
-use troupe_causality::{Context, Item, Value};
+use troupe_causality::{Context, Expiry, Item, Value};
 use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, Transaction, TransactionBody,
 };
@@ -157,4 +158,35 @@ fn a_delay_that_begins_after_a_sleep_of_eight_hours_lasts_as_long_as_it_was_aske
             );
         }
     }
+}
+
+#[test]
+fn a_time_to_live_that_was_dated_before_a_pause_is_refused_and_a_date_is_not() {
+    let now = WallMs(600_000);
+    let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("pk").unwrap());
+    let refusal = |expiry| {
+        let mut applier = Applier {
+            now: LeaderTime {
+                wall: now,
+                cluster: now.into(),
+                jobs: now,
+            },
+            limits: ShardLimits::default(),
+            time: 0,
+        };
+        let set = ItemOperation {
+            sort_key: SortKey::new("key").unwrap(),
+            condition: None,
+            wants_values: false,
+            action: Some(ItemAction::Set(Value::until(b"v"[..].into(), expiry))),
+        };
+        applier
+            .apply(&partition, &[set], &ItemsByKey::new(), None)
+            .err()
+    };
+
+    let ttl_from = |start_ms| Expiry::after(WallMs(start_ms).into(), 300_000);
+    assert_eq!(refusal(ttl_from(0)), Some(WriteError::TimeUnknown));
+    assert_eq!(refusal(ttl_from(590_000)), None);
+    assert_eq!(refusal(Expiry::at_ms(300_000)), None);
 }

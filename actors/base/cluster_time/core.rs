@@ -128,6 +128,16 @@ pub struct ClockReport {
     pub untrusted_ms: i64,
 }
 
+/// Where a [`ClockReport`] has come from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReportSource {
+    pub peer: NodeId,
+    /// The boot number of its process.
+    pub boot: u64,
+    /// How long the report may have been on its way.
+    pub transit_ms: u64,
+}
+
 /// What a node knows of the clocks of its cluster.
 #[derive(Clone, Debug)]
 pub struct ClockCore {
@@ -141,6 +151,8 @@ pub struct ClockCore {
     /// The offset ahead of `awake` that the wall clock has leapt to, and the monotonic time at
     /// which that was noticed.
     leap: Option<(i64, u64)>,
+    /// See [`ClockEstimate::pauses`].
+    pauses: u64,
     /// The other nodes whose clocks count.
     peers: BTreeSet<NodeId>,
     /// The reported clocks, also of members that do not count yet. So a majority is still known
@@ -153,8 +165,10 @@ struct PeerClock {
     offset: i64,
     /// [`ClockReport::untrusted_ms`].
     untrusted_ms: i64,
-    /// How long the report may have been on its way.
-    transit_ms: u64,
+    /// How far the report may lag: by its transit, or by a pause of this machine.
+    lag_ms: u64,
+    /// [`ReportSource::boot`].
+    boot: u64,
     /// The monotonic time of the report.
     reported_ms: u64,
     /// The monotonic time since which all reports have been too early.
@@ -168,6 +182,7 @@ pub struct ClockEstimate {
     highest: WallMs,
     ticked: i64,
     awake: i64,
+    pauses: u64,
     /// The offsets of the peers that have reported, each list ascending: see [`PeerClock`].
     peers_earliest: Vec<i64>,
     peers_trusted: Vec<i64>,
@@ -189,6 +204,7 @@ impl ClockCore {
             ticked: offset(now.wall, now),
             awake: offset(now.wall, now),
             leap: None,
+            pauses: 0,
             peers: BTreeSet::new(),
             clocks: BTreeMap::new(),
         }
@@ -308,18 +324,13 @@ impl ClockCore {
         self.awake = offset(now.wall, now);
     }
 
-    /// A peer's message has arrived, with the peer's clock when it was sent, at most `transit_ms`
-    /// ago.
+    /// A peer's message has arrived, with the peer's clock when it was sent.
     ///
     /// A delay on the way or a pause of this node makes that clock seem behind. So a report that is
     /// earlier than expected counts only if the following ones are too.
-    pub fn report(
-        &mut self,
-        now: ClockReading,
-        peer: NodeId,
-        report: ClockReport,
-        transit_ms: u64,
-    ) {
+    pub fn report(&mut self, now: ClockReading, source: ReportSource, report: ClockReport) {
+        let peer = source.peer;
+
         // The first messages after a suspension may have waited since before it.
         if self.note_leap(now) >= PEER_CLOCK_SETBACK_MS && self.peers.contains(&peer) {
             self.awake = offset(now.wall, now);
@@ -339,11 +350,39 @@ impl ClockCore {
         let clock = PeerClock {
             offset: reported,
             untrusted_ms,
-            transit_ms,
+            lag_ms: source.transit_ms,
+            boot: source.boot,
             reported_ms,
             behind_since_ms: None,
         };
+        if let Some(known) = self.clocks.get(&peer)
+            && self.peers.contains(&peer)
+            && clock.has_outrun(known)
+        {
+            self.note_pause(now, known.offset, clock.latest());
+        }
         self.clocks.insert(peer, clock);
+    }
+
+    /// A peer's offset has moved `from` one `to` another because this machine stood still. The
+    /// clocks that agreed with that peer may have moved as far, until they report again.
+    ///
+    /// One peer's word raises only the latest time, so it makes nothing expire.
+    fn note_pause(&mut self, now: ClockReading, from: i64, to: i64) {
+        mutation!(PauseUnnoticed => return);
+        let before = self.estimate().at(now).latest;
+        for clock in self.clocks.values_mut() {
+            if !is_behind(clock.offset, from) && clock.offset < to {
+                clock.lag_ms = clock.lag_ms.max(to.abs_diff(clock.offset));
+            }
+        }
+
+        // After a sleep nothing was dated too early, because the wall clock has gone on.
+        if let (Ok(before), Ok(after)) = (before, self.estimate().at(now).latest)
+            && before.0 + CLOCK_JUMP_MS_MIN < after.0
+        {
+            self.pauses += 1;
+        }
     }
 
     /// The estimate that holds until the next change.
@@ -358,6 +397,7 @@ impl ClockCore {
             highest: self.highest,
             ticked: self.ticked,
             awake: self.awake,
+            pauses: self.pauses,
             peers_earliest: ascending(|peer| Some(peer.earliest())),
             peers_trusted: ascending(|peer| (!peer.is_behind()).then(|| peer.trusted())),
             peers_latest: ascending(|peer| Some(peer.latest())),
@@ -369,6 +409,14 @@ impl ClockCore {
 impl PeerClock {
     fn is_behind(&self) -> bool {
         self.untrusted_ms < 0
+    }
+
+    /// Whether more time has passed for the peer than for this node since its `earlier` report. A
+    /// jump of its clock would not have moved the time that it trusts, but a restart may.
+    fn has_outrun(&self, earlier: &PeerClock) -> bool {
+        let has_advanced =
+            is_ahead(self.offset, earlier.offset) && is_ahead(self.trusted(), earlier.trusted());
+        has_advanced && self.boot == earlier.boot
     }
 
     /// The offset that the peer is certain of.
@@ -386,7 +434,7 @@ impl PeerClock {
         if self.is_behind() {
             NO_BOUND
         } else {
-            self.offset.saturating_add_unsigned(self.transit_ms)
+            self.offset.saturating_add_unsigned(self.lag_ms)
         }
     }
 }
@@ -452,6 +500,12 @@ impl ClockEstimate {
             estimate: time(estimate),
             highest: self.highest.max(time(reached)),
         }
+    }
+
+    /// How often peers have revealed that this machine was paused with both its clocks. If that
+    /// changes during a call, the call may have dated something too early.
+    pub fn pauses(&self) -> u64 {
+        self.pauses
     }
 
     /// Why this node's clock is untrusted at `now`.
@@ -557,12 +611,15 @@ mod tests {
             for (peer, wall) in (0..).zip(peers) {
                 core.report(
                     at(own),
-                    NodeId([peer; 32]),
+                    ReportSource {
+                        peer: NodeId([peer; 32]),
+                        boot: 0,
+                        transit_ms: 0,
+                    },
                     ClockReport {
                         wall: WallMs(*wall),
                         untrusted_ms: 0,
                     },
-                    0,
                 );
             }
             core.estimate().at(at(own)).estimate.0

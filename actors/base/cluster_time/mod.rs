@@ -9,7 +9,7 @@ mod own;
 mod tests;
 
 pub use self::core::{
-    ClockCore, ClockEstimate, ClockReport, ClusterTime, TimeUnknown, majority_time,
+    ClockCore, ClockEstimate, ClockReport, ClusterTime, ReportSource, TimeUnknown, majority_time,
 };
 pub use self::own::{ClockReading, SavedTime, UntrustedClock};
 
@@ -59,6 +59,11 @@ impl ClusterClock {
             .untrusted(read(self.shared.started))
     }
 
+    /// See [`ClockEstimate::pauses`].
+    pub fn pauses(&self) -> u64 {
+        self.shared.estimate.load().pauses()
+    }
+
     /// See [`ClockEstimate::own_report`].
     pub fn own_report(&self) -> ClockReport {
         self.shared
@@ -103,8 +108,8 @@ impl ClusterClock {
     }
 
     /// See [`ClockCore::report`].
-    pub fn report(&self, peer: NodeId, report: ClockReport, transit_ms: u64) {
-        self.change(|core, now| core.report(now, peer, report, transit_ms));
+    pub fn report(&self, source: ReportSource, report: ClockReport) {
+        self.change(|core, now| core.report(now, source, report));
     }
 
     fn core(&self) -> MutexGuard<'_, ClockCore> {

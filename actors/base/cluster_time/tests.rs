@@ -39,9 +39,17 @@ fn peer(number: u8) -> NodeId {
     NodeId([number; 32])
 }
 
+fn source(peer: NodeId, transit_ms: u64) -> ReportSource {
+    ReportSource {
+        peer,
+        boot: 0,
+        transit_ms,
+    }
+}
+
 /// A report that took no time.
 fn report(core: &mut ClockCore, now: ClockReading, peer: NodeId, report: ClockReport) {
-    core.report(now, peer, report, 0);
+    core.report(now, source(peer, 0), report);
 }
 
 /// A node whose clock is wrong by `own`, with peers whose clocks are wrong by so much, or unknown.
@@ -312,6 +320,41 @@ fn a_leap_of_the_clock_is_taken_for_a_suspension_until_a_peer_is_heard() {
     );
 }
 
+#[test]
+fn the_first_report_after_a_pause_of_both_clocks_raises_the_start_of_a_time_to_live() {
+    for peers in [1, 2, 4] {
+        let mut core = node(0, &vec![Some(0); usize::from(peers)]);
+        let now = reading(5, 0);
+        report(&mut core, now, peer(0), trusted(5, DAY));
+        assert_eq!(errors(&core, now), [0, DAY, 0]);
+        assert_eq!(core.estimate().at(now).for_revocations(), Err(TimeUnknown));
+        assert_eq!(core.estimate().pauses(), 1);
+
+        for number in 1..peers {
+            report(&mut core, now, peer(number), trusted(5, DAY));
+        }
+        assert_eq!(errors(&core, now)[1], DAY);
+        assert_eq!(core.estimate().pauses(), 1);
+    }
+}
+
+#[test]
+fn a_sleep_and_a_wrong_clock_of_a_peer_are_no_pause() {
+    let known = source(peer(0), 0);
+    let rebooted = ReportSource { boot: 1, ..known };
+    for (slept, source, sent) in [
+        (5000, known, trusted(5, 5000)),
+        (DAY, known, trusted(5, DAY)),
+        (0, known, jumped(5, DAY)),
+        (0, rebooted, trusted(5, DAY)),
+    ] {
+        let mut core = node(0, &[Some(0), Some(0)]);
+        core.report(reading(5, slept), source, sent);
+        assert_eq!(errors(&core, reading(5, slept))[1], slept);
+        assert_eq!(core.estimate().pauses(), 0);
+    }
+}
+
 /// A node that was off for a day, and whose clock is then a month behind.
 fn without_a_clock() -> ClockCore {
     restarted(
@@ -406,7 +449,11 @@ fn the_transit_of_reports_shortens_no_time_to_live() {
     for (own, transit_ms, latest) in [(0, 0, 0), (0, 300, 150), (-DAY, 300, 150)] {
         let mut core = node(own, &[None, None]);
         (0..2).for_each(|number| {
-            core.report(reading(150, own), peer(number), trusted(0, 0), transit_ms);
+            core.report(
+                reading(150, own),
+                source(peer(number), transit_ms),
+                trusted(0, 0),
+            );
         });
         assert_eq!(errors(&core, reading(150, own))[..2], [-150, latest]);
     }

@@ -251,6 +251,17 @@ impl ItemOperation {
         )
     }
 
+    /// The expiry that it asks for.
+    pub fn expiry(&self) -> Option<Expiry> {
+        match self.action.as_ref()? {
+            ItemAction::Set(value)
+            | ItemAction::Insert(_, value)
+            | ItemAction::Enqueue { value, .. } => value.expiry(),
+            ItemAction::Add { expiry, .. } | ItemAction::Touch(expiry) => *expiry,
+            ItemAction::Requeue { .. } => None,
+        }
+    }
+
     /// The size of the value that it brings.
     pub fn value_bytes(&self) -> usize {
         match &self.action {

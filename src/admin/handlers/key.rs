@@ -15,8 +15,9 @@ use std::collections::BTreeSet;
 use tokio::time::timeout;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::{BucketId, PartitionKey};
-use troupe_base::process::cluster_time;
+use troupe_base::process::{cluster_time, pauses};
 use troupe_control::{
     AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Permissions,
     Revocation, SecretKey,
@@ -247,6 +248,7 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
 
     let snapshot = admin.control.snapshot();
     let key = existing(&snapshot, &asked.access_key_id)?.id;
+    let pauses_before = pauses();
     let up_to = cluster_time().for_revocations()?;
     let revocation = Revocation::new(
         key,
@@ -258,6 +260,11 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
 
     admin.data.revoke(revocation).await?;
     call.audit.note(audit::APPLIED, true);
+
+    // A date from before a pause spares the credentials that were issued during it.
+    if pauses() != pauses_before {
+        return Err(TimeUnknown.into());
+    }
     json(&())
 }
 

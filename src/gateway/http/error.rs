@@ -266,6 +266,8 @@ pub enum ApiError {
     /// See [`troupe_replication::Replicas::was_cut_off`].
     #[error("this node was cut off from the others during the batch, which may have been stored")]
     BatchCutOff,
+    #[error("this node was paused, and may have served the call by an old time: send it again")]
+    Paused,
 }
 
 impl ApiError {
@@ -347,6 +349,7 @@ impl ApiError {
             | E::TransactionUnknown(_)
             | E::PartlyWritten
             | E::BatchCutOff
+            | E::Paused
             | E::PartlyDeleted => UNAVAILABLE,
         }
     }

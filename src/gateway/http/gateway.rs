@@ -56,7 +56,7 @@ use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
 use troupe_base::limits::{CLOCK_OFF_MS, CONDITIONAL_ITEMS_MAX, SORT_KEY_BYTES_MAX};
-use troupe_base::process::{cluster_now, cluster_time};
+use troupe_base::process::{cluster_now, cluster_time, pauses};
 use troupe_base::request_context::set_current_account;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 
@@ -137,6 +137,7 @@ impl Gateway {
     /// Serves one request. Never fails: every error is an answer.
     pub(crate) async fn serve(&self, request: &mut ServiceRequest) -> HttpResponse {
         let started = monotonic_now();
+        let pauses_before = pauses();
         let _in_flight = self.log.metrics.begin();
         let mut trail = Trail::default();
 
@@ -178,7 +179,11 @@ impl Gateway {
                     in_turns(later).await
                 };
                 self.service.control.until_awake().await;
+
+                // What the call has dated would end early, or revoke too little.
+                let was_paused = !trail.is_poll && pauses() != pauses_before;
                 match &trail.grant {
+                    _ if was_paused && answer.is_ok() => Err(ApiError::Paused),
                     Some(grant) => grant.release(&self.service.control, answer),
                     None => answer,
                 }

@@ -62,6 +62,7 @@ const KNOWN_BUGS: &[&str] = &[
     "HiddenByOwnClock --scenario Clocks",
     "TtlFromOwnClock --scenario Clocks",
     "DeletedByOwnClock --scenario Clocks",
+    "PauseUnnoticed --scenario Clocks",
     "HistoryNotAdopted --scenario Rollbacks",
     "ItemsSentBeforeTheirStamp --scenario Rollbacks --nodes 1",
 ];

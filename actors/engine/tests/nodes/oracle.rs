@@ -12,6 +12,9 @@ const EARLY_MS_MAX: u64 = 200;
 /// Nodes know each other's clocks only as well as a faulty link lets them.
 const LATE_MS_MAX: u64 = 15_000;
 
+/// How far a date from before a pause lags at least. Gossip that was on its way makes up the rest.
+const PAUSED_MS_MIN: u64 = 10_000;
+
 /// A partition key and a sort key.
 pub(crate) type Key = (&'static str, &'static str);
 
@@ -104,6 +107,16 @@ impl ItemOracle {
         writes[number].kept_from.get_or_insert(promise);
         for overwritten in writes[number].overwrites.clone() {
             writes[overwritten].dead_from.get_or_insert(promise);
+        }
+    }
+
+    /// Checks that the time to live of an acknowledged write has not begun before a pause.
+    pub(crate) fn check_date(&self, run: &Run, key: Key, number: usize) {
+        if run.plan.pauses_a_machine() && self.writes[&key][number].is_dated_early(run) {
+            run.fail(
+                Promise::ValuesAreKept,
+                format_args!("{key:?}: {number} is dated too early"),
+            );
         }
     }
 
@@ -243,7 +256,18 @@ impl Moment {
 }
 
 impl Write {
+    fn is_dated_early(&self, run: &Run) -> bool {
+        let start_ms = run.true_wall().0 - run.now_ms();
+        let dates = self.expiry.zip(self.expires_ms);
+        dates.is_some_and(|(dated, at_ms)| dated.unix_ms() + PAUSED_MS_MIN < start_ms + at_ms)
+    }
+
     fn must_exist(&self, run: &Run) -> bool {
+        // A paused node may store such a value. `check_date` ensures that it is not acknowledged.
+        if run.plan.pauses_a_machine() && self.is_dated_early(run) {
+            return false;
+        }
+
         let may_have_come =
             |at_ms| at_ms <= run.now_ms() + EARLY_MS_MAX + run.plan.clock_spread_ms();
         !(self.is_deletion || self.may_be_overwritten || self.expires_ms.is_some_and(may_have_come))

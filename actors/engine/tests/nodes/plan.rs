@@ -73,6 +73,9 @@ pub(crate) enum Event {
     WrongClock,
     /// The unlucky machine's is, by seconds, an hour or a year.
     ClockJump,
+    /// The unlucky machine stands still with both its clocks, until its links are lost. For a
+    /// while it then lacks one peer, and its clock is not set.
+    PausedMachine,
     OneWayCut,
     Congestion,
     /// All links of a node lose large packets.
@@ -148,6 +151,7 @@ impl Scenario {
             Scenario::Rollbacks => &[],
             Scenario::Clocks => &[
                 ClockJump,
+                PausedMachine,
                 Crash,
                 Restart,
                 Hang,
@@ -213,7 +217,7 @@ impl Event {
         use Event::*;
         match self {
             LayoutChange => 4,
-            LostDisk | OlderDisk | ClockJump => 3,
+            LostDisk | OlderDisk | ClockJump | PausedMachine => 3,
             OneWayCut | Congestion | WrongMtu | LinkDropout | NodeDropout => 2,
             _ => 1,
         }
@@ -230,7 +234,7 @@ pub(crate) struct Episode {
     pub(crate) peer: usize,
     /// How far the wall clock is ahead, if it happens to one.
     pub(crate) clock_error_ms: i64,
-    /// Counted without nights, and without the time that nodes take to stop.
+    /// Counted without nights and pauses, and without the time that nodes take to stop.
     pub(crate) time_ms: Range<u64>,
 }
 
@@ -311,6 +315,7 @@ impl Plan {
     fn next_episode(&self, event: Event, random: &mut Random) -> Episode {
         let machine = match event {
             _ if event.loses_data() => self.unlucky,
+            Event::PausedMachine => self.unlucky,
             Event::ClockJump | Event::Sleep if self.scenario == Scenario::Clocks => self.unlucky,
             _ if self.scenario == Scenario::Takeovers && random.percent(30) => 0,
             // Peers remember a node that fails again and again.
@@ -335,7 +340,20 @@ impl Plan {
         };
 
         let last = self.episodes.last().map_or(0..0, |it| it.time_ms.clone());
+        let follows_pause = self
+            .episodes
+            .last()
+            .is_some_and(|it| it.event == Event::PausedMachine);
         let (begins_ms, lasts_ms) = match self.scenario {
+            // No other episode may restart the peers that can reveal a pause.
+            _ if event == Event::PausedMachine => {
+                let ends_ms = self.episodes.iter().map(|it| it.time_ms.end);
+                (
+                    ends_ms.max().unwrap_or(0) + 5000,
+                    random.between(4000, 6000),
+                )
+            }
+            _ if follows_pause => (last.end + 2000, random.between(50, 9000)),
             Scenario::Faults | Scenario::Clocks => (
                 last.start + random.between(0, 6000),
                 random.between(50, 9000),
@@ -430,6 +448,12 @@ impl Plan {
             .abs_diff(errors().fold(0, i64::min))
     }
 
+    pub(crate) fn pauses_a_machine(&self) -> bool {
+        self.episodes
+            .iter()
+            .any(|it| it.event == Event::PausedMachine)
+    }
+
     /// Whether no read may show an expired value. After a sleep, an even number of clocks is split
     /// until the gossip arrives.
     pub(crate) fn hides_on_time(&self) -> bool {
@@ -440,7 +464,8 @@ impl Plan {
     /// Whether a clock may be untrusted, so that expired values are deleted late.
     pub(crate) fn upsets_clocks(&self) -> bool {
         let upsets = |it: &Episode| {
-            it.clock_error_ms != 0 || matches!(it.event, Event::Night | Event::Sleep)
+            it.clock_error_ms != 0
+                || matches!(it.event, Event::Night | Event::Sleep | Event::PausedMachine)
         };
         self.episodes.iter().any(upsets) || self.lasting_clock_error_ms(self.unlucky) != 0
     }

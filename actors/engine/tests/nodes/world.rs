@@ -20,6 +20,7 @@ const IDLE_TURN_MS_MAX: u64 = 100;
 
 const MINUTE_MS: u64 = 60_000;
 const NIGHT_MS: u64 = 8 * 60 * MINUTE_MS;
+const PAUSE_MS: u64 = 16_000;
 
 /// From the backup to the first episode. By then the peers have saved that the node is ahead of
 /// its backup. Before that, nobody could notice a restore.
@@ -184,6 +185,20 @@ impl World {
         if hits_all && matches!(episode.event, Event::Night | Event::Sleep) {
             run.advance(NIGHT_MS);
         }
+        if episode.event == Event::PausedMachine {
+            self.sit_out_pause(episode)?;
+        }
+        Some(())
+    }
+
+    fn sit_out_pause(&mut self, episode: &Episode) -> Option<()> {
+        let began_ms = self.run.now_ms();
+        self.pass(PAUSE_MS)?;
+
+        let number = episode.machines.start;
+        self.set_routes(number, episode, Route::Cut);
+        self.machines[number].clock_error_ms -= (self.run.now_ms() - began_ms).cast_signed();
+        self.machines[number].resume();
         Some(())
     }
 
@@ -196,7 +211,7 @@ impl World {
             Event::Hang => machine.pause(Pause::Hung {
                 since_ms: run.now_ms(),
             }),
-            Event::Sleep => machine.pause(Pause::Asleep),
+            Event::Sleep | Event::PausedMachine => machine.pause(Pause::Asleep),
             Event::WrongClock | Event::ClockJump => machine.clock_error_ms = episode.clock_error_ms,
             Event::ClockForward | Event::ClockBack => machine.clock_error_ms = 0,
             Event::TornWrite => machine.disk.fail_soon(&mut run.random()),
@@ -263,6 +278,10 @@ impl World {
                     machine.start();
                 }
                 Hang | Sleep => machine.resume(),
+                PausedMachine => {
+                    machine.clock_error_ms = 0;
+                    self.set_routes(number, episode, Route::Sound);
+                }
                 WrongClock | ClockJump => machine.clock_error_ms = 0,
                 FullDisk => machine.disk.set_space(Space::plenty()),
                 SlowDisk | StalledDisk => {
@@ -279,7 +298,9 @@ impl World {
 
     fn set_routes(&self, machine: usize, episode: &Episode, route: Route) {
         let peers = match episode.event {
-            Event::OneWayCut | Event::LinkDropout => episode.peer..episode.peer + 1,
+            Event::OneWayCut | Event::LinkDropout | Event::PausedMachine => {
+                episode.peer..episode.peer + 1
+            }
             _ => 0..self.machines.len(),
         };
         for peer in peers {

@@ -129,6 +129,7 @@ async fn send(
         Change::Set { ttl_ms } => (false, ttl_ms),
         Change::Delete => (true, None),
     };
+    let pauses_before = engine.replicas.time().pauses();
     let expiry = ttl_ms
         .map(|ms| Expiry::after(engine.replicas.time().now(), ms).ok_or(TimeUnknown))
         .transpose()?;
@@ -163,6 +164,10 @@ async fn send(
         .write(&layout, write.partition.shard(), Arc::new(vec![write]))
         .await;
 
+    // As the gateway does.
+    if outcome.is_ok() && engine.replicas.time().pauses() != pauses_before {
+        return Err("the node was paused".into());
+    }
     match &outcome {
         Ok(_) => acknowledge(client, &layout, key, number),
         Err(error) if error.is_certainly_not_stored() => {
@@ -179,6 +184,7 @@ fn acknowledge(client: &Client, layout: &Layout, key: Key, number: usize) {
     run.note(format_args!("write {number} of {key:?} is acknowledged"));
     let mut oracle = run.oracles.items.borrow_mut();
     oracle.promise(key, number);
+    oracle.check_date(run, key, number);
     if !oracle.is_owed(run, key, number) {
         return;
     }
