@@ -5,7 +5,7 @@
 //! its id is never used again. So a [`LogPosition`] either names everything that was committed here
 //! since, or is recognised as unusable. A bucket without a log costs a commit one lookup.
 
-use super::change_overflow::Overflow;
+use super::change_overflow::{Overflow, change_bytes};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{
@@ -14,8 +14,7 @@ use std::sync::{
 use tokio::sync::Notify;
 use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 use troupe_base::limits::{
-    CHANGE_BYTES_FIXED, CHANGE_LOG_BYTES_MAX, CHANGE_LOG_SCAN_MAX, CHANGE_LOGS_BYTES_MAX,
-    CHANGE_OVERFLOW_DIVISOR,
+    CHANGE_LOG_BYTES_MAX, CHANGE_LOG_SCAN_MAX, CHANGE_LOGS_BYTES_MAX, CHANGE_OVERFLOW_DIVISOR,
 };
 use troupe_store::Write;
 
@@ -291,10 +290,6 @@ impl ChangeLog {
             is_end: reached == end,
         }
     }
-}
-
-pub(super) fn change_bytes((partition_key, sort_key): &(PartitionKey, SortKey)) -> usize {
-    CHANGE_BYTES_FIXED + partition_key.as_str().len() + sort_key.as_str().len()
 }
 
 fn lock(log: &Mutex<ChangeLog>) -> MutexGuard<'_, ChangeLog> {

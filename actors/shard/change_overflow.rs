@@ -3,7 +3,6 @@
 //!
 //! Merges and expiries have no account, so the busy prefix is found among the keys themselves.
 
-use super::change_log::change_bytes;
 use std::collections::VecDeque;
 use troupe_base::ids::{PartitionKey, SortKey};
 use troupe_base::limits::{CHANGE_BYTES_FIXED, CHANGE_SAMPLES, CHANGE_SAMPLES_BUSY};
@@ -86,6 +85,11 @@ impl Overflow {
         let run = closest(&samples, CHANGE_SAMPLES_BUSY);
         shared_prefix(closest(run, CHANGE_SAMPLES_BUSY / 2)).into()
     }
+}
+
+/// The memory that a change takes, in a log or in its overflow.
+pub(super) fn change_bytes((partition_key, sort_key): &(PartitionKey, SortKey)) -> usize {
+    CHANGE_BYTES_FIXED + partition_key.as_str().len() + sort_key.as_str().len()
 }
 
 /// The `count` neighbours among sorted keys that share the longest prefix.
