@@ -86,12 +86,9 @@ pub enum WriteError {
     /// The conditions of these items did not hold. There is at least one.
     #[error("an item is not what the condition of its write expects, nothing was stored")]
     ConditionFailed(Vec<FailedCondition>),
-    /// Too many conditional writes wait for the shard, or another node keeps taking over as its
-    /// leader.
-    #[error(
-        "too many conditional writes compete for the item's shard, nothing was stored: try again"
-    )]
-    Contended,
+    /// Other nodes keep taking over as the shard's leader.
+    #[error("several nodes compete to lead the item's shard, nothing was stored: try again")]
+    Outbid,
     /// The answer needs more memory than the caller has reserved. It may reserve this much, and ask
     /// again.
     #[error(
@@ -120,6 +117,18 @@ pub enum WriteError {
     /// An item of the transaction has a value that may have expired.
     #[error("{TimeUnknown}")]
     TimeUnknown,
+    /// The transaction has waited too long behind the other writes of its leader's node.
+    #[error("the node is busy with other writes, nothing was stored: try again")]
+    NotAdmitted,
+    /// The leader's queue for the shard, or for the range of a take, is full.
+    #[error("too many conditional writes wait for the item's shard, nothing was stored: try again")]
+    QueueFull,
+    /// The keys that were listed for a take are used up or outdated, and its range may have more.
+    #[error("other requests keep taking the first items, nothing was stored: try again")]
+    OutOfCandidates,
+    /// The client went away before its transaction was evaluated, so no client receives this.
+    #[error("the client has gone, nothing was stored")]
+    Abandoned,
 }
 
 /// What the receiver of a [`WriteError`] may conclude and do next.
@@ -153,7 +162,11 @@ impl WriteError {
             | WriteError::NotHere
             | WriteError::Stopping
             | WriteError::NoLayout
-            | WriteError::Contended
+            | WriteError::Outbid
+            | WriteError::NotAdmitted
+            | WriteError::QueueFull
+            | WriteError::OutOfCandidates
+            | WriteError::Abandoned
             | WriteError::TimeUnknown
             | WriteError::NoCoordinator => WriteErrorClass::NotApplied,
             WriteError::Unknown(_) => WriteErrorClass::OutcomeUnknown,
@@ -163,6 +176,17 @@ impl WriteError {
     /// Whether nothing was stored, by the error's class.
     pub fn is_certainly_not_stored(&self) -> bool {
         self.class() != WriteErrorClass::OutcomeUnknown
+    }
+
+    /// Whether a transaction has lost out to other transactions, or to their leaders.
+    pub fn is_contention(&self) -> bool {
+        matches!(
+            self,
+            WriteError::Outbid
+                | WriteError::NotAdmitted
+                | WriteError::QueueFull
+                | WriteError::OutOfCandidates
+        )
     }
 
     /// The message followed by its source, for operators.
@@ -279,12 +303,16 @@ mod tests {
                 WriteError::ConditionFailed(vec![failed]),
                 "0c01016b0500000000000000000500",
             ),
-            (WriteError::Contended, "0d"),
+            (WriteError::Outbid, "0d"),
             (WriteError::AnswerTooLarge { bytes: 7 }, "0e07"),
             (WriteError::IdReused, "0f"),
             (WriteError::IdExpired, "10"),
             (WriteError::TooManyOutcomes, "11"),
             (WriteError::TimeUnknown, "12"),
+            (WriteError::NotAdmitted, "13"),
+            (WriteError::QueueFull, "14"),
+            (WriteError::OutOfCandidates, "15"),
+            (WriteError::Abandoned, "16"),
         ];
         for (error, bytes) in errors {
             assert_eq!(hex::encode(postcard::to_allocvec(&error).unwrap()), bytes);

@@ -469,9 +469,12 @@ impl Group {
         mutation!(NewerProposalReadInPart => let is_overtaken = false);
 
         // A rival's open proposal must not take effect after an answer that did not see it.
-        let has_answers = outcomes
-            .iter()
-            .any(|one| *one != Err(WriteError::Contended));
+        let has_answers = outcomes.iter().any(|one| {
+            !matches!(
+                one,
+                Err(WriteError::Abandoned | WriteError::OutOfCandidates)
+            )
+        });
         let must_void_rival = predecessor.may_have_rival && has_answers;
 
         let needs_proposal = evaluator.has_changes() || is_overtaken || must_void_rival;
@@ -509,7 +512,7 @@ impl<'g> Evaluator<'g> {
         let group = self.group;
         let request = &group.requests[at];
         if group.abandoned.contains(&at) {
-            return Some(Err(WriteError::Contended));
+            return Some(Err(WriteError::Abandoned));
         }
 
         // The first request cannot wait for the next group, because it would be the first again.
@@ -662,7 +665,7 @@ impl<'g> Evaluator<'g> {
             }
             TransactionBody::Take(query) => {
                 let Some(operations) = self.choose(request, query) else {
-                    return Some(Err(WriteError::Contended));
+                    return Some(Err(WriteError::OutOfCandidates));
                 };
                 let olds = self.states(request, &operations)?;
                 let (news, mut results) =

@@ -155,7 +155,7 @@ impl Transactions {
         let _turn = self
             .admit(transaction)
             .await
-            .map_err(|NotAdmitted| WriteError::Contended)?;
+            .map_err(|NotAdmitted| WriteError::NotAdmitted)?;
 
         let is_replica = write_plan(layout, router.node(), shard).is_ok();
         if !is_replica || !has_write_quorum(router, layout, shard) {
@@ -207,8 +207,8 @@ impl Transactions {
         );
 
         match (answered.await.unwrap_or_else(stopping), &transaction.body) {
-            // The candidates of the leader's own replica were not enough.
-            (Err(WriteError::Contended), TransactionBody::Take(query)) => {
+            // The candidates of the leader's own replica were not enough, or the leader is busy.
+            (Err(error), TransactionBody::Take(query)) if error.is_contention() => {
                 let answered =
                     self.takes
                         .enqueue(router, leaders, transaction, query, waits_for_disk)?;

@@ -153,7 +153,7 @@ impl TakeQueues {
             VecDeque::new()
         });
         if line.len() >= CONDITIONAL_QUEUE_MAX {
-            return Err(WriteError::Contended);
+            return Err(WriteError::QueueFull);
         }
 
         let (answer, answered) = oneshot::channel();
@@ -242,7 +242,7 @@ impl TakeQueues {
 }
 
 impl WaitingTake {
-    /// Passes the leader's outcome on. Returns the take if it needs new candidates.
+    /// Passes the leader's outcome on. Returns the take if it is to be tried again.
     async fn finish(
         mut self,
         queued: Result<oneshot::Receiver<RequestOutcome>, WriteError>,
@@ -257,7 +257,9 @@ impl WaitingTake {
             () = self.answer.closed() => return None,
             outcome = decided => outcome,
         };
-        if outcome == Err(WriteError::Contended) && self.attempts < TAKE_ATTEMPTS_MAX {
+        if outcome.as_ref().is_err_and(WriteError::is_contention)
+            && self.attempts < TAKE_ATTEMPTS_MAX
+        {
             return Some(self);
         }
         // The client may have hung up.

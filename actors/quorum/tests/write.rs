@@ -129,12 +129,13 @@ fn without_candidates_the_answer_is_the_first_reason_that_one_gave() {
 
 #[test]
 fn a_contended_transaction_is_not_retried_at_another_leader() {
-    let effects = effects([WriteAttempt::Remote(Err(WriteError::Contended))]);
-    assert_eq!(
-        effects,
-        [
-            Effect::Ask(node(1)),
-            Effect::Answer(Err(WriteError::Contended))
-        ]
-    );
+    for error in [
+        WriteError::Outbid,
+        WriteError::NotAdmitted,
+        WriteError::QueueFull,
+        WriteError::OutOfCandidates,
+    ] {
+        let effects = effects([WriteAttempt::Remote(Err(error.clone()))]);
+        assert_eq!(effects, [Effect::Ask(node(1)), Effect::Answer(Err(error))]);
+    }
 }

@@ -73,9 +73,7 @@ impl Coordination {
 
         match error.class() {
             // One more leader would only add to the contention.
-            WriteErrorClass::NotApplied if error == WriteError::Contended => {
-                Effect::Answer(Err(error))
-            }
+            WriteErrorClass::NotApplied if error.is_contention() => Effect::Answer(Err(error)),
             WriteErrorClass::CallerFault | WriteErrorClass::OutcomeUnknown => {
                 Effect::Answer(Err(error))
             }

@@ -411,7 +411,7 @@ impl Decision {
     fn next_ballot(&mut self) {
         self.term.ballot = None;
         if self.ballots_since_pause >= CONDITIONAL_BALLOTS_MAX {
-            return self.pause(WriteError::Contended);
+            return self.pause(WriteError::Outbid);
         }
 
         self.ballots_since_pause += 1;
@@ -462,7 +462,7 @@ impl Decision {
                 Fate::Undecided => {}
                 // The leader that finished it may have known fewer layout versions.
                 Fate::Finished if is_own => return self.store(states_of(pending), None),
-                Fate::Forgotten if is_own => return self.give_up(WriteError::Contended),
+                Fate::Forgotten if is_own => return self.give_up(WriteError::Outbid),
                 Fate::Finished => self.close_pending(Settlement::Known(Verdict::Finished)),
                 Fate::Void => self.close_pending(Settlement::Known(Verdict::Void)),
                 Fate::Forgotten => self.close_pending(Settlement::Forgotten),
@@ -941,7 +941,7 @@ impl Decision {
 
         // A new ballot would interrupt the rival, which would do the same in turn.
         if is_rival_at_work {
-            self.pause(WriteError::Contended);
+            self.pause(WriteError::Outbid);
         } else {
             self.next_ballot();
         }

@@ -616,7 +616,7 @@ fn an_outbid_leader_pauses_ever_longer_and_tries_harder_once_it_has_proposed() {
     let mut leader = Leader::new(plan(3));
     assert_eq!(
         leader.outbid_for_ever(),
-        (CONDITIONAL_PAUSES_MS.to_vec(), "Contended".to_owned())
+        (CONDITIONAL_PAUSES_MS.to_vec(), "Outbid".to_owned())
     );
     assert!(leader.ballot() > RIVAL);
     let mut longer = CONDITIONAL_PAUSES_MS.to_vec();
@@ -921,7 +921,7 @@ fn a_request_whose_client_has_gone_is_not_proposed() {
     let mut leader = Leader::new(plan(3));
     assert_eq!(
         [leader.step(Event::Abandoned(0)), leader.promised()],
-        ["", "Contended"]
+        ["", "Abandoned"]
     );
 }
 

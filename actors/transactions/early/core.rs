@@ -101,7 +101,7 @@ mod tests {
             ..OperationResult::default()
         }]);
         let outcomes = [
-            Err(WriteError::Contended),
+            Err(WriteError::OutOfCandidates),
             over_half.clone(),
             over_half,
             Err(WriteError::ConditionFailed(Vec::new())),

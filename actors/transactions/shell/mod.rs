@@ -315,7 +315,7 @@ pub(super) fn enqueue(
             client,
         };
         if let Some(refused) = queue.waiting.push(waiting) {
-            let _ = refused.client.answer.send(Err(WriteError::Contended));
+            let _ = refused.client.answer.send(Err(WriteError::QueueFull));
         }
     });
     answered

@@ -501,7 +501,11 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         | WriteError::Stopping
         | WriteError::NoLayout
         | WriteError::NoCoordinator
-        | WriteError::Contended
+        | WriteError::Outbid
+        | WriteError::NotAdmitted
+        | WriteError::QueueFull
+        | WriteError::OutOfCandidates
+        | WriteError::Abandoned
         | WriteError::TimeUnknown
         | WriteError::Unknown(_) => UNAVAILABLE,
     }

@@ -215,9 +215,14 @@ impl Run {
         let began = Instant::now();
         let outcome = loop {
             match request().await {
-                Err(WriteError::Contended | WriteError::Overloaded | WriteError::NoCoordinator)
-                    if began.elapsed() <= 12 * GAP_MAX =>
-                {
+                Err(
+                    WriteError::Outbid
+                    | WriteError::NotAdmitted
+                    | WriteError::QueueFull
+                    | WriteError::OutOfCandidates
+                    | WriteError::Overloaded
+                    | WriteError::NoCoordinator,
+                ) if began.elapsed() <= 12 * GAP_MAX => {
                     sleep(Duration::from_millis(10)).await;
                 }
                 outcome => break outcome,
