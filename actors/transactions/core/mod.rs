@@ -29,11 +29,17 @@
 //!      └─ pause ◀─ outbid                     stalled, superseded ─▶ fail ─▶ settled or give_up
 //! ```
 //!
+//! `proposal.rs` has the states of the group's proposal, which outlasts these phases.
+//!
 //! Each `mutation!` is a bug that only tests switch on. Skip them when you read.
 
+mod proposal;
+
+use self::proposal::{GroupProposal, ProposalState};
 use crate::apply::LeaderTime;
 use crate::group::{Evaluation, Group, MergedItems, Predecessor, QueuedTransaction};
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
@@ -183,14 +189,8 @@ pub struct Decision {
     votes: BTreeMap<NodeId, Vote>,
     /// Whether this phase asks all replicas, and not only as many as its quorum needs.
     asks_all: bool,
-    /// Whether the Prepare of this phase offers the pending proposal.
-    is_offering: bool,
 
-    /// The outcomes of the evaluated group, from the moment when it may take effect.
-    outcomes: Option<Vec<RequestOutcome>>,
-    /// The proposal whose fate the decision has to find out: the group's if there are `outcomes`,
-    /// and otherwise one that another node wants settled.
-    pending: Option<Register>,
+    proposal: ProposalState,
     settlement: Settlement,
     /// See [`Decision::last_finished`].
     last_finished: Option<Register>,
@@ -265,7 +265,7 @@ impl Decision {
         plan: DecisionPlan,
         requests: Vec<QueuedTransaction>,
     ) -> (Decision, Vec<Effect>) {
-        Decision::begin(term, plan, requests, None)
+        Decision::begin(term, plan, requests, ProposalState::None)
     }
 
     /// Like [`Decision::start`] without requests, but also finds out what became of the open
@@ -283,8 +283,11 @@ impl Decision {
         }
         term.round = term.round.max(theirs.round);
 
-        let pending = register.open.is_some().then_some(register);
-        Decision::begin(term, plan, Vec::new(), pending)
+        let proposal = match register.open {
+            Some(_) => ProposalState::Foreign(register),
+            None => ProposalState::None,
+        };
+        Decision::begin(term, plan, Vec::new(), proposal)
     }
 
     /// Handles one event. One that does not concern the present phase has no effects.
@@ -314,7 +317,7 @@ impl Decision {
     /// The outcomes that the group's first requests have if the leader's own proposal is chosen;
     /// `None` without one.
     pub fn proposed(&self) -> Option<&[RequestOutcome]> {
-        self.outcomes.as_deref()
+        self.proposal.outcomes()
     }
 
     /// The group's proposal and its outcomes, while it is chosen and being stored. They may be
@@ -370,7 +373,7 @@ impl Decision {
         mut term: LeaderTerm,
         plan: DecisionPlan,
         requests: Vec<QueuedTransaction>,
-        pending: Option<Register>,
+        proposal: ProposalState,
     ) -> (Decision, Vec<Effect>) {
         if term.leader == 0 {
             term.leader = plan.leader;
@@ -388,9 +391,7 @@ impl Decision {
             phase_id: PhaseId::default(),
             votes: BTreeMap::new(),
             asks_all: false,
-            is_offering: false,
-            outcomes: None,
-            pending,
+            proposal,
             settlement: Settlement::Failed,
             last_finished: None,
             effects: Vec::new(),
@@ -447,7 +448,7 @@ impl Decision {
         self.term.ballot = Some(self.ballot);
         mutation!(OpenProposalIgnored => promises.newest.open = None);
         mutation!(OutcomeAnsweredWhileOpen => {
-            if self.pending.is_none() && self.group.is_repeated(&promises.items) {
+            if self.proposal.pending().is_none() && self.group.is_repeated(&promises.items) {
                 return self.finish(self.evaluate(now, &promises).outcomes);
             }
         });
@@ -456,8 +457,8 @@ impl Decision {
         if let Some(outranking) = self.outranking(&promises) {
             return self.propose(outranking);
         }
-        if let Some(pending) = &self.pending {
-            let is_own = self.outcomes.is_some();
+        if let Some(pending) = self.proposal.pending() {
+            let is_own = self.proposal.in_doubt().is_some();
             match fate(pending, &promises.newest) {
                 Fate::Undecided => {}
                 // The leader that finished it may have known fewer layout versions.
@@ -498,17 +499,21 @@ impl Decision {
             return self.finish(evaluation.outcomes);
         }
 
-        let states = self.adopt(evaluation);
-        match self.pending.clone() {
-            Some(proposal) => self.propose(proposal),
-            // Nothing changes, but the answers rest on rows that a majority may lack.
-            None => self.store(states, None),
-        }
+        let Some(time) = evaluation.time else {
+            let (states, outcomes) = states_and_outcomes(evaluation);
+            self.proposal = ProposalState::Repairing(outcomes);
+            return self.store(states, None);
+        };
+
+        let own = self.group_proposal(time, evaluation);
+        let register = own.register.clone();
+        self.proposal = ProposalState::Sent(own);
+        self.propose(register);
     }
 
     fn evaluate(&self, now: LeaderTime, promises: &Promises) -> Evaluation {
         debug_assert!(
-            self.outcomes.is_none(),
+            matches!(self.proposal, ProposalState::None),
             "a group is evaluated again only once its proposal is void"
         );
         debug_assert_eq!(
@@ -535,28 +540,17 @@ impl Decision {
             .evaluate(&promises.items, predecessor, now, limits)
     }
 
-    /// Keeps the outcomes of an evaluation, makes its proposal the pending one if it needs any, and
-    /// returns its states.
-    fn adopt(&mut self, evaluation: Evaluation) -> Arc<States> {
-        self.outcomes = Some(evaluation.outcomes);
-        let states = Arc::new(States {
-            // Each item has its whole context.
-            clock: Context::empty(),
-            items: evaluation.states,
-            outcomes: evaluation.recorded,
-        });
-
+    fn group_proposal(&self, time: u64, evaluation: Evaluation) -> GroupProposal {
         let previous = self.term.finished.time;
-        self.pending = evaluation.time.map(|time| {
-            debug_assert!(
-                time > previous,
-                "times ascend from one proposal to the next"
-            );
-            let mut register = self.new_proposal(previous, time, Arc::clone(&states));
-            register.lineage = self.term.lineage.followed_by(register.accepted);
-            register
-        });
-        states
+        debug_assert!(
+            time > previous,
+            "times ascend from one proposal to the next"
+        );
+
+        let (states, outcomes) = states_and_outcomes(evaluation);
+        let mut register = self.new_proposal(previous, time, states);
+        register.lineage = self.term.lineage.followed_by(register.accepted);
+        GroupProposal { register, outcomes }
     }
 
     /// A register with a proposal of this ballot. The caller sets its lineage.
@@ -630,7 +624,8 @@ impl Decision {
         let Phase::Store(chosen) = &self.phase else {
             return false;
         };
-        self.outcomes.is_some() && chosen.as_ref().is_none_or(|chosen| self.is_pending(chosen))
+        self.proposal.outcomes().is_some()
+            && chosen.as_ref().is_none_or(|chosen| self.is_pending(chosen))
     }
 
     fn stored(&mut self, outcome: Result<(), WriteError>) {
@@ -650,7 +645,7 @@ impl Decision {
         }
 
         if self.is_storing_the_group()
-            && let Some(outcomes) = self.outcomes.take()
+            && let Some(outcomes) = self.proposal.close()
         {
             self.finish(outcomes);
         } else {
@@ -671,7 +666,7 @@ impl Decision {
         self.phase = phase;
         self.phase_id = PhaseId(self.phase_id.0 + 1);
         self.asks_all = false;
-        self.is_offering = false;
+        self.proposal.end_offer();
         self.votes.clear();
     }
 }
@@ -694,15 +689,17 @@ impl Decision {
         });
     }
 
+    fn peers_asked(&self) -> usize {
+        let asked = self.votes.keys();
+        asked.filter(|node| **node != self.plan.node).count()
+    }
+
     fn prepare_request(&self, node: NodeId, known: &MergedItems) -> RegisterRequest {
         let (items, heads) = match node == self.plan.node {
             true => (self.group.queries(), Vec::new()),
             false => (self.group.queries_of(known), self.group.heads()),
         };
-        let offer = match self.is_offering {
-            true => self.pending.clone().map(Box::new),
-            false => None,
-        };
+        let offer = self.proposal.offer().cloned().map(Box::new);
         RegisterRequest::Prepare {
             ballot: self.ballot,
             finished: self.term.finished,
@@ -716,13 +713,17 @@ impl Decision {
 
     fn replied(&mut self, now: LeaderTime, node: NodeId, reply: Result<RegisterReply, WriteError>) {
         let is_own = node == self.plan.node;
-        let was_offering = self.is_offering;
-        self.withdraw_if_declined(is_own, &reply);
-        let has_withdrawn_offer = was_offering && !self.is_offering;
-
         let was_current = self.term.is_current;
         if !is_own && reply.is_ok() {
             self.term.is_current = true;
+        }
+
+        if self.proposal.offer().is_some() {
+            if self.offer_replied(now, node, &reply).is_break() {
+                return;
+            }
+        } else if is_own {
+            self.withdraw_if_declined(&reply);
         }
 
         let vote = match (reply, &self.phase) {
@@ -733,18 +734,6 @@ impl Decision {
             (Err(error), _) if is_own => {
                 self.term.was_refused = true;
                 return self.fail(error);
-            }
-
-            (Ok(RegisterReply::Accepted { is_complete: true }), _) if self.is_offering => {
-                return self.offer_accepted(node);
-            }
-            // A second replica has the offer and may still accept it, so no other proposal can have
-            // this ballot.
-            (Ok(_), _) if self.is_offering => return self.next_ballot(),
-            // A full disk refuses an offer and still promises, so it is asked again.
-            (Err(WriteError::InsufficientStorage(_)), _) if has_withdrawn_offer => {
-                self.votes.remove(&node);
-                return self.advance(now);
             }
 
             (Ok(RegisterReply::Promised(promise)), Phase::Prepare(_)) => {
@@ -817,7 +806,8 @@ impl Decision {
             }
         }
 
-        let may_be_accepted = matches!(self.phase, Phase::Accept(_)) || self.is_offering;
+        let may_be_accepted =
+            matches!(self.phase, Phase::Accept(_)) || self.proposal.offer().is_some();
         match self.recruit_all() {
             Majority::Awaited => {}
             // A new ballot finds out what became of the proposal, if the replicas answer it.
@@ -893,7 +883,7 @@ impl Decision {
         let two_are_a_majority = matches!(sets, [set] if set.majority() == 2);
         let has_kept_ballot = self.term.ballot == Some(self.ballot);
         let nothing_is_open =
-            promises.newest.accepted == self.term.finished && self.pending.is_none();
+            promises.newest.accepted == self.term.finished && self.proposal.pending().is_none();
         let is_safe = two_are_a_majority && has_kept_ballot && nothing_is_open;
 
         let may_succeed = !self.term.was_refused && !self.plan.peers.is_empty();
@@ -904,21 +894,53 @@ impl Decision {
 
         // A group that needs no proposal has to wait for the other promise anyway.
         let evaluation = self.evaluate(now, promises);
-        if evaluation.time.is_none() {
+        let Some(time) = evaluation.time else {
             return;
-        }
+        };
 
         // The Prepare that goes to the peer next carries the proposal, which uses up the ballot.
-        self.adopt(evaluation);
-        self.is_offering = true;
+        self.proposal = ProposalState::Offered(self.group_proposal(time, evaluation));
         self.attempts.offers += 1;
         self.term.ballot = None;
+    }
+
+    /// Handles a peer's reply to the offer. `Continue` if it counts like one to a plain Prepare.
+    fn offer_replied(
+        &mut self,
+        now: LeaderTime,
+        node: NodeId,
+        reply: &Result<RegisterReply, WriteError>,
+    ) -> ControlFlow<()> {
+        debug_assert_ne!(node, self.plan.node, "its promise came before the offer");
+
+        let is_declined = is_refusal(reply) || matches!(reply, Ok(RegisterReply::Promised(_)));
+        let is_withdrawn = is_declined && self.peers_asked() == 1;
+        if is_withdrawn {
+            // The phase goes on as a plain Prepare, and its ballot is unused again.
+            self.proposal = ProposalState::None;
+            self.term.ballot = Some(self.ballot);
+        }
+
+        match reply {
+            Ok(RegisterReply::Rejected(_)) => return ControlFlow::Continue(()),
+            Ok(RegisterReply::Accepted { is_complete: true }) => self.offer_accepted(node),
+            // A replica has the offer and may still accept it, so no other proposal can have this
+            // ballot.
+            Ok(_) if !is_withdrawn => self.next_ballot(),
+            // A full disk refuses an offer and still promises, so it is asked again.
+            Err(WriteError::InsufficientStorage(_)) if is_withdrawn => {
+                self.votes.remove(&node);
+                self.advance(now);
+            }
+            Ok(_) | Err(_) => return ControlFlow::Continue(()),
+        }
+        ControlFlow::Break(())
     }
 
     /// Another replica has checked and accepted the offer. It is chosen once this node's replica
     /// accepts it too.
     fn offer_accepted(&mut self, node: NodeId) {
-        let Some(offer) = self.pending.clone() else {
+        let Some(offer) = self.proposal.offer().cloned() else {
             return;
         };
 
@@ -953,7 +975,7 @@ impl Decision {
         self.term.is_current = false;
 
         // Giving up in doubt leaves outcomes unknown, so the leader tries for longer.
-        let pauses_max = if self.is_in_doubt() {
+        let pauses_max = if self.proposal.in_doubt().is_some() {
             CONDITIONAL_PAUSES_IN_DOUBT_MAX
         } else {
             CONDITIONAL_PAUSES_MS.len()
@@ -986,8 +1008,8 @@ impl Decision {
 
     fn superseded(&mut self) {
         // A proposal that is on its way is finished sooner here than by another leader.
-        let is_before_proposal =
-            matches!(self.phase, Phase::Prepare(_) | Phase::Pause) && !self.is_offering;
+        let is_before_proposal = matches!(self.phase, Phase::Prepare(_) | Phase::Pause)
+            && self.proposal.offer().is_none();
         if !is_before_proposal || self.has_yielded {
             return;
         }
@@ -1001,14 +1023,14 @@ impl Decision {
     /// This leader cannot go on. If it has proposed the group's writes, another one may finish
     /// them.
     fn fail(&mut self, cause: WriteError) {
-        match self.pending.clone() {
-            Some(proposal) if self.is_in_doubt() => {
-                self.term.ballot = None;
-                self.enter(Phase::HandOver(cause));
-                self.effects.push(Effect::HandOver(Box::new(proposal)));
-            }
-            Some(_) | None => self.give_up(cause),
-        }
+        let Some(own) = self.proposal.in_doubt() else {
+            return self.give_up(cause);
+        };
+        let register = Box::new(own.register.clone());
+
+        self.term.ballot = None;
+        self.enter(Phase::HandOver(cause));
+        self.effects.push(Effect::HandOver(register));
     }
 
     fn settled(&mut self, verdict: Option<Verdict>) {
@@ -1021,7 +1043,7 @@ impl Decision {
         let Some(verdict) = verdict else {
             return self.pause(cause);
         };
-        match (verdict, self.outcomes.take()) {
+        match (verdict, self.proposal.close()) {
             (Verdict::Finished, Some(outcomes)) => self.finish(outcomes),
             _ => self.give_up(cause),
         }
@@ -1040,47 +1062,24 @@ impl Decision {
             // A refusal may rest on the writes before it, so it cannot be answered either.
             Err(_) => Err(not_applied.clone()),
         };
-        let errors = match (self.outcomes.take(), &self.pending) {
-            (Some(outcomes), Some(_)) => outcomes.iter().map(in_doubt).collect(),
-            _ => vec![Err(not_applied.clone()); self.group.len()],
+        let errors = match self.proposal.in_doubt() {
+            Some(own) => own.outcomes.iter().map(in_doubt).collect(),
+            None => vec![Err(not_applied.clone()); self.group.len()],
         };
+        self.proposal = ProposalState::None;
         self.finish(errors);
     }
 
-    /// Forgets the group's proposal if the only replica that has received it has not accepted it.
-    fn withdraw_if_declined(&mut self, is_own: bool, reply: &Result<RegisterReply, WriteError>) {
-        let is_declined = match reply {
-            Ok(RegisterReply::Rejected(_)) => true,
-            Ok(RegisterReply::Promised(_)) => self.is_offering,
-            Ok(RegisterReply::Accepted { .. } | RegisterReply::Finished) => false,
-            Err(error) => error.is_certainly_not_stored(),
-        };
-        if !is_declined || !self.is_in_doubt() {
+    /// Forgets the group's proposal if this node's replica refuses it before any peer was sent it.
+    fn withdraw_if_declined(&mut self, own_reply: &Result<RegisterReply, WriteError>) {
+        let ProposalState::Sent(own) = &self.proposal else {
             return;
-        }
-
-        // An offer goes to a peer first, and any other proposal to this node's replica.
-        let peers_asked = self
-            .votes
-            .keys()
-            .filter(|node| **node != self.plan.node)
-            .count();
-        let is_alone = match self.is_offering {
-            true => peers_asked == 1,
-            false => is_own && peers_asked == 0,
         };
-        let first_ballot = self.pending.as_ref().map(|own| own.accepted.ballot);
-        let was_sent_before = first_ballot != Some(self.ballot);
-        if !is_alone || was_sent_before {
-            return;
-        }
 
-        self.outcomes = None;
-        self.pending = None;
-        if self.is_offering {
-            // The phase goes on as a plain Prepare, and its ballot is unused again.
-            self.is_offering = false;
-            self.term.ballot = Some(self.ballot);
+        let is_first_ballot = own.register.accepted.ballot == self.ballot;
+        let is_only_here = is_first_ballot && self.peers_asked() == 0;
+        if is_only_here && is_refusal(own_reply) {
+            self.proposal = ProposalState::None;
         }
     }
 
@@ -1088,7 +1087,7 @@ impl Decision {
     /// replica that was not asked may have accepted that one. It cannot simply be proposed again,
     /// because it may be an offer that no replica has checked.
     fn outranking(&self, promises: &Promises) -> Option<Register> {
-        let pending = self.pending.as_ref()?.accepted;
+        let pending = self.proposal.pending()?.accepted;
         let newest = &promises.newest;
         if newest.open.is_some() || newest.accepted >= pending {
             return None;
@@ -1106,19 +1105,13 @@ impl Decision {
     /// Nothing more can be found out about the pending proposal. If it was the group's, it is void,
     /// and the group is evaluated anew.
     fn close_pending(&mut self, settlement: Settlement) {
-        self.outcomes = None;
-        self.pending = None;
+        self.proposal = ProposalState::None;
         self.settlement = settlement;
     }
 
-    /// Whether writes of the group are in a proposal that a replica may have accepted.
-    fn is_in_doubt(&self) -> bool {
-        self.outcomes.is_some() && self.pending.is_some()
-    }
-
     fn is_pending(&self, register: &Register) -> bool {
-        self.pending
-            .as_ref()
+        self.proposal
+            .pending()
             .is_some_and(|pending| is_same_proposal(pending, register))
     }
 }
@@ -1148,6 +1141,24 @@ fn is_same_proposal(one: &Register, other: &Register) -> bool {
         return false;
     };
     one == other
+}
+
+/// Whether the replica has certainly not done what it was asked.
+fn is_refusal(reply: &Result<RegisterReply, WriteError>) -> bool {
+    match reply {
+        Ok(reply) => matches!(reply, RegisterReply::Rejected(_)),
+        Err(error) => error.is_certainly_not_stored(),
+    }
+}
+
+fn states_and_outcomes(evaluation: Evaluation) -> (Arc<States>, Vec<RequestOutcome>) {
+    let states = States {
+        // Each item has its whole context.
+        clock: Context::empty(),
+        items: evaluation.states,
+        outcomes: evaluation.recorded,
+    };
+    (Arc::new(states), evaluation.outcomes)
 }
 
 fn accept_request(register: &Register) -> RegisterRequest {
