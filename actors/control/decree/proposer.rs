@@ -31,17 +31,24 @@ pub struct Proposer {
     /// The nodes that are asked for promises.
     asked: BTreeSet<NodeId>,
     promises: BTreeMap<NodeId, Option<Accepted>>,
-    /// The decree proposed under the current ballot.
-    proposed: Option<Box<Decree>>,
+    state: BallotState,
     accepted_by: BTreeSet<NodeId>,
     /// Under this ballot or an earlier one.
     has_proposed: bool,
-    chosen: Option<Box<Decree>>,
     age_ticks: u32,
     /// Ticks to skip before the requests are sent again.
     pause_ticks: u32,
     /// Up to this age, a busy disk prolongs the pause for a rival.
     yields_until_ticks: u32,
+}
+
+/// How far the current ballot has come. A new ballot begins at `Preparing`, and none follows
+/// `Chosen`.
+#[derive(Clone, Hash, Debug)]
+enum BallotState {
+    Preparing,
+    Proposed(Box<Decree>),
+    Chosen(Box<Decree>),
 }
 
 impl Proposer {
@@ -58,10 +65,9 @@ impl Proposer {
             attempt,
             ballot: Ballot::of_attempt(1, attempt, node),
             promises: BTreeMap::new(),
-            proposed: None,
+            state: BallotState::Preparing,
             accepted_by: BTreeSet::new(),
             has_proposed: false,
-            chosen: None,
             age_ticks: 0,
             pause_ticks: 0,
             yields_until_ticks: 0,
@@ -77,11 +83,11 @@ impl Proposer {
     }
 
     pub fn stage(&self) -> ProposerPhase {
-        match (&self.chosen, &self.proposed) {
-            (Some(_), _) => ProposerPhase::Chosen,
-            (None, Some(_)) => ProposerPhase::Proposed,
-            (None, None) if self.is_promised() => ProposerPhase::Promised,
-            (None, None) => ProposerPhase::Preparing,
+        match self.state {
+            BallotState::Chosen(_) => ProposerPhase::Chosen,
+            BallotState::Proposed(_) => ProposerPhase::Proposed,
+            BallotState::Preparing if self.is_promised() => ProposerPhase::Promised,
+            BallotState::Preparing => ProposerPhase::Preparing,
         }
     }
 
@@ -92,12 +98,15 @@ impl Proposer {
     }
 
     pub fn chosen(&self) -> Option<&Decree> {
-        self.chosen.as_deref()
+        match &self.state {
+            BallotState::Chosen(decree) => Some(decree),
+            BallotState::Preparing | BallotState::Proposed(_) => None,
+        }
     }
 
     /// The nodes that have not answered the current request.
     pub fn waits_for(&self) -> BTreeSet<NodeId> {
-        match &self.proposed {
+        match self.proposed() {
             None => self
                 .asked
                 .iter()
@@ -120,10 +129,7 @@ impl Proposer {
             return false;
         }
         self.yields_until_ticks = 0;
-        self.pause_ticks = self
-            .proposed
-            .as_deref()
-            .map_or(0, Decree::resend_pause_ticks);
+        self.pause_ticks = self.proposed().map_or(0, Decree::resend_pause_ticks);
         true
     }
 
@@ -142,13 +148,14 @@ impl Proposer {
 
     /// The requests that have no answer yet.
     pub fn requests(&self) -> Vec<(NodeId, DecreeMessage)> {
-        let request = match (&self.proposed, self.stage()) {
-            (_, ProposerPhase::Chosen | ProposerPhase::Promised) => return Vec::new(),
-            (None, _) => DecreeMessage::Prepare {
+        let request = match &self.state {
+            BallotState::Chosen(_) => return Vec::new(),
+            BallotState::Preparing if self.is_promised() => return Vec::new(),
+            BallotState::Preparing => DecreeMessage::Prepare {
                 number: self.number,
                 ballot: self.ballot,
             },
-            (Some(decree), _) => DecreeMessage::Accept {
+            BallotState::Proposed(decree) => DecreeMessage::Accept {
                 ballot: self.ballot,
                 decree: decree.clone(),
             },
@@ -182,7 +189,7 @@ impl Proposer {
                     return true;
                 }
                 let is_newly_promised = !was_promised && self.is_promised();
-                is_newly_promised && self.proposed.is_none()
+                is_newly_promised && self.proposed().is_none()
             }
             DecreeMessage::Accepted { number, ballot } if self.is_current(number, ballot) => {
                 self.accepted_by.insert(from);
@@ -209,8 +216,16 @@ impl Proposer {
         }
     }
 
+    /// The decree proposed under the current ballot.
+    fn proposed(&self) -> Option<&Decree> {
+        match &self.state {
+            BallotState::Preparing => None,
+            BallotState::Proposed(decree) | BallotState::Chosen(decree) => Some(decree),
+        }
+    }
+
     fn is_current(&self, number: u64, ballot: Ballot) -> bool {
-        self.chosen.is_none() && number == self.number && ballot == self.ballot
+        self.chosen().is_none() && number == self.number && ballot == self.ballot
     }
 
     fn is_promised(&self) -> bool {
@@ -222,16 +237,16 @@ impl Proposer {
         let Some(turn) = Ballot::turn(round.max(self.ballot.round)).checked_add(1) else {
             return false;
         };
-        debug_assert!(self.chosen.is_none(), "no ballot follows a choice");
+        debug_assert!(self.chosen().is_none(), "no ballot follows a choice");
         self.ballot = Ballot::of_attempt(turn, self.attempt, self.node);
         self.promises.clear();
         self.accepted_by.clear();
-        self.proposed = None;
+        self.state = BallotState::Preparing;
         true
     }
 
     fn propose_if_ready(&mut self) -> bool {
-        if self.proposed.is_some() || !self.is_promised() {
+        if self.proposed().is_some() || !self.is_promised() {
             return false;
         }
 
@@ -256,7 +271,7 @@ impl Proposer {
             "those who vote were asked for promises"
         );
 
-        self.proposed = Some(Box::new(decree));
+        self.state = BallotState::Proposed(Box::new(decree));
         self.has_proposed = true;
         true
     }
@@ -279,7 +294,7 @@ impl Proposer {
     }
 
     fn choose_if_enough(&mut self) -> bool {
-        let Some(decree) = self.proposed.clone() else {
+        let BallotState::Proposed(decree) = self.state.clone() else {
             return false;
         };
         let voters = self.voters(&decree);
@@ -289,7 +304,7 @@ impl Proposer {
         if !is_chosen {
             return false;
         }
-        self.chosen = Some(decree);
+        self.state = BallotState::Chosen(decree);
         true
     }
 

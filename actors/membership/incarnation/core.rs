@@ -79,9 +79,7 @@ pub(crate) struct IncarnationCore {
     boots: BTreeMap<NodeId, u64>,
     /// Peers whose query waits until the shards know of their current boot.
     voiding: BTreeMap<NodeId, u64>,
-    is_saving: bool,
-    /// The state changed during a save.
-    has_more_to_save: bool,
+    saving: Saving,
     /// Heartbeats wait for this. Otherwise a restart would resume verifying from an old position,
     /// and take the commits reported since for lost.
     is_state_durable: bool,
@@ -95,6 +93,15 @@ pub(crate) struct IncarnationCore {
     grace_ticks: u32,
     /// [`Effect::Recover`] waits until the loss is durable.
     is_recovery_pending: bool,
+}
+
+/// Whether an [`Effect::Save`] is under way.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Saving {
+    Idle,
+    Current,
+    /// The state has changed since it began, so another one follows.
+    Outdated,
 }
 
 impl IncarnationCore {
@@ -136,8 +143,7 @@ impl IncarnationCore {
             answered: BTreeMap::new(),
             boots: BTreeMap::new(),
             voiding: BTreeMap::new(),
-            is_saving: false,
-            has_more_to_save: false,
+            saving: Saving::Idle,
             is_state_durable: true,
             has_unsaved_reports: false,
             ticks: 0,
@@ -230,7 +236,7 @@ impl IncarnationCore {
             "only a loss is recovered from"
         );
         debug_assert!(
-            self.is_saving || (self.is_state_durable && !self.has_more_to_save),
+            self.saving != Saving::Idle || self.is_state_durable,
             "each finding is saved"
         );
         effects
@@ -440,17 +446,19 @@ impl IncarnationCore {
     }
 
     fn save(&mut self, effects: &mut Vec<Effect>) {
-        self.has_more_to_save = self.is_saving;
-        if !self.is_saving {
-            self.is_saving = true;
-            self.has_unsaved_reports = false;
-            effects.push(Effect::Save(self.state.clone()));
+        if self.saving != Saving::Idle {
+            self.saving = Saving::Outdated;
+            return;
         }
+        self.saving = Saving::Current;
+        self.has_unsaved_reports = false;
+        effects.push(Effect::Save(self.state.clone()));
     }
 
     fn saved(&mut self, effects: &mut Vec<Effect>) {
-        self.is_saving = false;
-        if self.has_more_to_save {
+        let is_outdated = self.saving == Saving::Outdated;
+        self.saving = Saving::Idle;
+        if is_outdated {
             self.save(effects);
             return;
         }
@@ -473,11 +481,11 @@ impl IncarnationCore {
             self.decide(effects);
         }
 
-        if self.is_recovery_pending && !self.is_saving {
+        if self.is_recovery_pending && self.saving == Saving::Idle {
             self.saved(effects);
         }
         if self.has_unsaved_reports
-            && !self.is_saving
+            && self.saving == Saving::Idle
             && self.ticks.is_multiple_of(PEER_COMMITS_SAVE_TICKS)
         {
             self.save(effects);

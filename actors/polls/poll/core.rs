@@ -42,74 +42,55 @@ pub enum Effect {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PollCore {
-    /// It is subscribing or reading, not waiting.
-    is_busy: bool,
-    /// A commit was signalled during the read, which may have missed it.
-    is_signalled: bool,
+    state: PollState,
     is_out_of_time: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum PollState {
+    Subscribing,
+    Reading,
+    /// A commit was signalled during the read, which may have missed it.
+    ReadingSignalled,
     /// A subscription was lost during the read.
-    is_lost: bool,
+    ReadingUnsubscribed,
+    Waiting,
 }
 
 impl PollCore {
     /// A new poll and its first effect.
     pub fn start() -> (PollCore, Effect) {
         let poll = PollCore {
-            is_busy: true,
-            is_signalled: false,
+            state: PollState::Subscribing,
             is_out_of_time: false,
-            is_lost: false,
         };
         (poll, Effect::Subscribe)
     }
 
     /// Handles one event. Returns `None` if the running effect has to finish first.
     pub fn step(&mut self, event: Event) -> Option<Effect> {
-        match event {
-            Event::Subscribed => {
-                self.is_lost = false;
-                Some(self.read())
-            }
-            Event::ReadDone { has_changes: true } => Some(Effect::AnswerChanges),
-            Event::ReadDone { has_changes: false } if self.is_out_of_time => {
-                Some(Effect::AnswerNotModified)
-            }
-            Event::ReadDone { has_changes: false } if self.is_lost => Some(Effect::Subscribe),
-            Event::ReadDone { has_changes: false } if self.is_signalled => Some(self.read()),
-            Event::ReadDone { has_changes: false } => Some(self.wait()),
-            Event::Signalled => {
-                self.is_signalled = true;
-                self.read_if_waiting()
-            }
-            Event::Lost if self.is_busy => {
-                self.is_lost = true;
-                None
-            }
-            Event::Lost => {
-                self.is_busy = true;
-                Some(Effect::Subscribe)
-            }
-            // One last read: a commit may be slightly ahead of its signal.
-            Event::TimeIsUp => {
-                self.is_out_of_time = true;
-                self.read_if_waiting()
-            }
-        }
-    }
+        use PollState::{Reading, ReadingSignalled, ReadingUnsubscribed, Subscribing, Waiting};
 
-    fn read_if_waiting(&mut self) -> Option<Effect> {
-        (!self.is_busy).then(|| self.read())
-    }
+        self.is_out_of_time |= event == Event::TimeIsUp;
+        let (state, effect) = match (event, self.state) {
+            (Event::Subscribed, _) => (Reading, Some(Effect::Read)),
 
-    fn wait(&mut self) -> Effect {
-        debug_assert!(!self.is_lost, "nothing would wake the poll");
-        self.is_busy = false;
-        Effect::Wait
-    }
+            (Event::ReadDone { has_changes: true }, _) => return Some(Effect::AnswerChanges),
+            (Event::ReadDone { .. }, _) if self.is_out_of_time => {
+                return Some(Effect::AnswerNotModified);
+            }
+            (Event::ReadDone { .. }, ReadingUnsubscribed) => (Subscribing, Some(Effect::Subscribe)),
+            (Event::ReadDone { .. }, ReadingSignalled) => (Reading, Some(Effect::Read)),
+            (Event::ReadDone { .. }, _) => (Waiting, Some(Effect::Wait)),
 
-    fn read(&mut self) -> Effect {
-        self.is_busy = true;
-        self.is_signalled = false;
-        Effect::Read
+            // A poll ends with one last read: a commit may be slightly ahead of its signal.
+            (Event::Signalled | Event::TimeIsUp, Waiting) => (Reading, Some(Effect::Read)),
+            (Event::Signalled, Reading) => (ReadingSignalled, None),
+            (Event::Lost, Waiting) => (Subscribing, Some(Effect::Subscribe)),
+            (Event::Lost, Reading | ReadingSignalled) => (ReadingUnsubscribed, None),
+            (Event::Signalled | Event::Lost | Event::TimeIsUp, _) => return None,
+        };
+        self.state = state;
+        effect
     }
 }
