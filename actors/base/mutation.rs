@@ -93,6 +93,8 @@ mutations! {
     ReplayTrustsThePageCache,
     /// Writes stop using a layout version that other nodes still read by.
     WritesLeaveAVersionBeforeItsReaders,
+    /// An operator's change is answered as soon as a majority holds it.
+    ChangeAnsweredByAMajority,
     /// An acknowledgement counts although the replica lost data since.
     AckOfAnEarlierIncarnationCounted,
     /// A replica that lost data votes.

@@ -228,7 +228,8 @@ impl Control {
     }
 
     /// Applies a command. On `Ok` the change is durable, every later [`Control::snapshot`] contains
-    /// it, and a majority of the voters hold it.
+    /// it, and a majority of the voters hold it. So does every linked node with a role, unless it
+    /// is about a second slower than they are.
     ///
     /// # Errors
     /// [`ControlError`] gives the reason why the change was not made or not confirmed.

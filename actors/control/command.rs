@@ -44,7 +44,8 @@ pub enum Command {
         alias: Option<Alias>,
     },
     /// Closes a bucket to writes, so that an empty bucket stays empty. Answered once every
-    /// reachable node holds the change.
+    /// reachable node holds the change, or else after
+    /// [`CONTROL_CONFIRM_S`](troupe_base::limits::CONTROL_CONFIRM_S).
     CloseBucket {
         id: BucketId,
     },

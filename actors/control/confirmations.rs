@@ -1,9 +1,13 @@
-//! The way of a command from its chosen decree to the answer, which waits until a majority of the
-//! voters has applied it.
+//! The way of a change from this node's disk to the answer.
+//!
+//! A decree needs a majority of the voters. Every change also waits briefly for all other linked
+//! nodes, because the caller's next request may go to any of them. That wait fails no change.
 
 use super::command::{Command, ControlError};
 use super::decree::Decree;
 use super::durable::DurableState;
+use super::event::RequestId;
+use super::limits::STRAGGLER_TICKS_MAX;
 use super::message::ControlMessage;
 use super::peers::KnownPeers;
 use super::proposals::PendingCommand;
@@ -11,8 +15,9 @@ use super::work::Action;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::CONTROL_CONFIRM_S;
+use troupe_base::mutation;
 
-/// The decrees that this node got chosen and has applied, while their callers wait.
+/// The changes that this node has made and applied, while their callers wait.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
     /// By change number.
@@ -22,12 +27,16 @@ pub(super) struct Confirmations {
 
 #[derive(Debug)]
 struct UnconfirmedChange {
-    pending: PendingCommand,
-    decree: Decree,
+    /// `None` for a command that the node has issued itself.
+    request: Option<RequestId>,
+    /// `None` for a change that needs no majority.
+    decree: Option<Decree>,
     held_by: BTreeSet<NodeId>,
     since_ms: u64,
     /// Ticks to skip before the decree is sent again.
     pause_ticks: u32,
+    /// For how many more ticks the other linked nodes are awaited once a majority holds it.
+    straggler_ticks: u32,
 }
 
 impl Confirmations {
@@ -46,25 +55,51 @@ impl Confirmations {
             "a decree is durable before it is announced"
         );
 
-        let number = self.next_change;
-        let mut actions = send_decree(
-            &decree,
-            pending.as_ref().map(|_| number),
-            peers.linked().iter(),
-        );
+        let number = pending.as_ref().map(|_| self.next_change);
+        let mut actions = send_decree(&decree, number, peers.linked().iter());
 
         if let Some(pending) = pending {
-            self.next_change += 1;
+            // A node that lacks the closing of a bucket may write to it while the caller checks
+            // that it is empty. So that change waits for as long as any may take.
+            let straggler_ticks = match pending.command().change() {
+                Command::CloseBucket { .. } => u32::MAX,
+                _ => STRAGGLER_TICKS_MAX,
+            };
             let change = UnconfirmedChange {
+                request: pending.request(),
                 pause_ticks: decree.resend_pause_ticks(),
-                pending,
-                decree,
+                decree: Some(decree),
                 held_by: BTreeSet::new(),
                 since_ms: uptime_ms,
+                straggler_ticks,
             };
-            self.unconfirmed.insert(number, change);
-            actions.extend(self.on_held(durable, peers, durable.node(), number));
+            actions.extend(self.begin(durable, peers, change));
         }
+        actions
+    }
+
+    /// Begins to count the confirmations of a change without a decree, whose rows were just
+    /// broadcast.
+    pub(super) fn follow_broadcast(
+        &mut self,
+        durable: &DurableState,
+        peers: &KnownPeers,
+        request: RequestId,
+        uptime_ms: u64,
+    ) -> Vec<Action> {
+        let change = self.next_change;
+        let ask = |peer: &NodeId| Action::Send(*peer, ControlMessage::Barrier { change });
+        let mut actions: Vec<Action> = peers.linked().iter().map(ask).collect();
+
+        let change = UnconfirmedChange {
+            request: Some(request),
+            decree: None,
+            held_by: BTreeSet::new(),
+            since_ms: uptime_ms,
+            pause_ticks: 0,
+            straggler_ticks: STRAGGLER_TICKS_MAX,
+        };
+        actions.extend(self.begin(durable, peers, change));
         actions
     }
 
@@ -75,20 +110,16 @@ impl Confirmations {
         peers: &KnownPeers,
         holder: NodeId,
         number: u64,
-    ) -> Vec<Action> {
-        let Some(change) = self.unconfirmed.get_mut(&number) else {
-            return Vec::new();
-        };
+    ) -> Option<Action> {
+        let change = self.unconfirmed.get_mut(&number)?;
         change.held_by.insert(holder);
-        if !change.is_confirmed(durable, peers) {
-            return Vec::new();
+        if change.check_majority(durable).is_err() || change.awaits_stragglers(peers) {
+            return None;
         }
-        let actions = change.pending.answer(Ok(()));
-        self.unconfirmed.remove(&number);
-        actions
+        self.unconfirmed.remove(&number)?.answer(Ok(()))
     }
 
-    /// Resends unconfirmed decrees, and fails those that timed out.
+    /// Resends unconfirmed decrees, and answers the changes that have waited long enough.
     pub(super) fn tick(
         &mut self,
         durable: &DurableState,
@@ -97,46 +128,62 @@ impl Confirmations {
     ) -> Vec<Action> {
         let mut actions = Vec::new();
         self.unconfirmed.retain(|number, change| {
-            let result = if change.is_confirmed(durable, peers) {
-                Ok(())
-            } else if uptime_ms.saturating_sub(change.since_ms) >= CONTROL_CONFIRM_S * 1000 {
-                let (held, needed) = change.count(durable);
-                Err(ControlError::Unconfirmed { held, needed })
-            } else if change.pause_ticks > 0 {
-                change.pause_ticks -= 1;
-                return true;
-            } else {
-                change.pause_ticks = change.decree.resend_pause_ticks();
-                let missing = peers.linked().difference(&change.held_by);
-                actions.extend(send_decree(&change.decree, Some(*number), missing));
-                return true;
-            };
+            let result = change.check_majority(durable);
+            if result.is_ok() {
+                change.straggler_ticks = change.straggler_ticks.saturating_sub(1);
+            }
 
-            actions.extend(change.pending.answer(result));
-            false
+            let is_confirmed = result.is_ok() && !change.awaits_stragglers(peers);
+            let is_late = uptime_ms.saturating_sub(change.since_ms) >= CONTROL_CONFIRM_S * 1000;
+            if is_confirmed || is_late {
+                actions.extend(change.answer(result));
+                return false;
+            }
+
+            if change.pause_ticks > 0 {
+                change.pause_ticks -= 1;
+            } else if let Some(decree) = &change.decree {
+                change.pause_ticks = decree.resend_pause_ticks();
+                let missing = peers.linked().difference(&change.held_by);
+                actions.extend(send_decree(decree, Some(*number), missing));
+            }
+            true
         });
         actions
+    }
+
+    fn begin(
+        &mut self,
+        durable: &DurableState,
+        peers: &KnownPeers,
+        change: UnconfirmedChange,
+    ) -> Option<Action> {
+        let number = self.next_change;
+        self.next_change += 1;
+        self.unconfirmed.insert(number, change);
+        self.on_held(durable, peers, durable.node(), number)
     }
 }
 
 impl UnconfirmedChange {
-    fn is_confirmed(&self, durable: &DurableState, peers: &KnownPeers) -> bool {
-        let (held, needed) = self.count(durable);
-        // Closing a bucket waits for every reachable node, so that none writes to it while the
-        // caller checks that it is empty.
-        let by_all = matches!(self.pending.command().change(), Command::CloseBucket { .. });
-        let mut missing = peers.linked().difference(&self.held_by);
-        let is_everywhere = !by_all || !missing.any(|peer| peers.trusted().contains(*peer));
-        held >= needed && is_everywhere
+    fn check_majority(&self, durable: &DurableState) -> Result<(), ControlError> {
+        let voters = durable.state().voters();
+        let held = voters.intersection(&self.held_by).count();
+        let needed = voters.len() / 2 + 1;
+        if self.decree.is_some() && held < needed {
+            return Err(ControlError::Unconfirmed { held, needed });
+        }
+        Ok(())
     }
 
-    /// The number of voters that hold the change, and the number required.
-    fn count(&self, durable: &DurableState) -> (usize, usize) {
-        let voters = durable.state().voters();
-        (
-            voters.intersection(&self.held_by).count(),
-            voters.len() / 2 + 1,
-        )
+    fn awaits_stragglers(&self, peers: &KnownPeers) -> bool {
+        mutation!(ChangeAnsweredByAMajority => return false);
+        let mut missing = peers.linked().difference(&self.held_by);
+        self.straggler_ticks > 0 && missing.any(|peer| peers.trusted().contains(*peer))
+    }
+
+    fn answer(&self, result: Result<(), ControlError>) -> Option<Action> {
+        Some(Action::Answer(self.request?, result))
     }
 }
 

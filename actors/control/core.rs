@@ -364,6 +364,7 @@ impl ControlCore {
             }
             Job::Stage { delta, request } => self.merge(&delta, AfterPersist::Answer { request }),
             Job::ApplyDecree { decree, sender } => self.apply_decree(decree, sender),
+            Job::Confirm { peer, change } => self.send(peer, ControlMessage::Held { change }),
             Job::AdvancePosition { decided } => {
                 if let Some(change) = self.durable.advancing(decided) {
                     self.persist(change, AfterPersist::Settle);
@@ -466,10 +467,13 @@ impl ControlCore {
             AfterPersist::Settle => self.settle_proposal(None),
             AfterPersist::Answer { request } => {
                 self.broadcast(rows);
-                self.effects.push(Effect::Answer {
+                let actions = self.confirmations.follow_broadcast(
+                    &self.durable,
+                    &self.peers,
                     request,
-                    result: Ok(()),
-                });
+                    self.uptime_ms,
+                );
+                self.carry_out(actions);
             }
             AfterPersist::Broadcast => self.broadcast(rows),
             AfterPersist::Compare(senders) => {
@@ -682,6 +686,10 @@ impl ControlCore {
                     decree: Box::new(decree),
                     sender,
                 });
+            }
+            ControlMessage::Barrier { change } => {
+                self.queue
+                    .push_for_peer(Job::Confirm { peer: from, change });
             }
             ControlMessage::Held { change } => {
                 let actions = self

@@ -18,6 +18,11 @@ pub(crate) const RIVAL_WORK_TICKS_MAX: u32 = 16;
 /// copies do not fill a thin uplink. That is 0.5 Mbit/s for each peer.
 pub(crate) const RESENT_BYTES_PER_TICK: usize = 16 << 10;
 
+/// Ticks for which a change that a majority holds waits for the other linked nodes: about a second.
+/// It covers only how much slower than the majority a node is. It is not measured, because a frozen
+/// or full node must not prolong it. Beyond it, the change is answered without them.
+pub(crate) const STRAGGLER_TICKS_MAX: u32 = 5;
+
 /// The shortest id of an access key, as in Garage. Below it: 400.
 pub(crate) const KEY_ID_CHARS_MIN: usize = 8;
 

@@ -48,9 +48,9 @@ pub enum ControlMessage {
         change: Option<u64>,
         decree: Decree,
     },
-    /// Confirms that the decree of a change is durable at the sender.
+    /// Confirms that a change is durable at the sender.
     Held {
-        /// The number from [`ControlMessage::Decided`].
+        /// The number from [`ControlMessage::Decided`] or [`ControlMessage::Barrier`].
         change: u64,
     },
     /// A digest over all rows of the sender: begins an exchange.
@@ -104,6 +104,9 @@ pub enum ControlMessage {
         /// The version that its store durably has.
         version: FormatVersion,
     },
+    /// Follows the rows of a change that needs no decree. The receiver returns
+    /// [`ControlMessage::Held`] once it has stored all that it received before, or has failed to.
+    Barrier { change: u64 },
 }
 
 /// Hash buckets as an intact node held them after it had received the summary of `asked_ms`.

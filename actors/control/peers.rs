@@ -238,6 +238,7 @@ impl KnownPeers {
             | ControlMessage::Wanted { .. }
             | ControlMessage::Absent { .. }
             | ControlMessage::StoreRaised { .. }
+            | ControlMessage::Barrier { .. }
             | ControlMessage::Decree(_) => return None,
         };
 

@@ -65,7 +65,11 @@ impl PendingCommand {
         &self.command
     }
 
-    pub(super) fn answer(&self, result: Result<(), ControlError>) -> Vec<Action> {
+    pub(super) fn request(&self) -> Option<RequestId> {
+        self.request
+    }
+
+    fn answer(&self, result: Result<(), ControlError>) -> Vec<Action> {
         self.request
             .map(|request| Action::Answer(request, result))
             .into_iter()

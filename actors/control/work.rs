@@ -50,6 +50,8 @@ pub(super) enum Job {
         decree: Box<Decree>,
         sender: Option<(NodeId, u64)>,
     },
+    /// Answer a [`ControlMessage::Barrier`].
+    Confirm { peer: NodeId, change: u64 },
     /// Record that this node has the rows of all decrees up to `decided`, which it received by
     /// gossip.
     AdvancePosition { decided: u64 },
@@ -73,7 +75,7 @@ pub(super) enum Job {
 pub(super) enum AfterPersist {
     /// End this node's proposal if its number is decided by now.
     Settle,
-    /// Broadcast the rows and answer the caller.
+    /// Broadcast the rows, and answer the caller once the peers have them.
     Answer { request: RequestId },
     /// Broadcast the rows.
     Broadcast,

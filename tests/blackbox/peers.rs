@@ -167,9 +167,9 @@ fn a_command_at_one_node_takes_effect_at_all_nodes() {
         tell(1, &["layout", "assign", id, "-z", "dc1", "-c", "1G"]);
     }
 
-    // A command returns before its result has reached every node, so the next one waits for it.
+    // A command waits only about a second for the other nodes. A busy machine can take longer.
     let reaches = |at: usize, call: &str, is_known: &dyn Fn(&Value) -> bool| {
-        wait_within(promised(Duration::from_secs(2)), call, || {
+        wait_within(promised(Duration::ZERO), call, || {
             let known = members[at].node.admin().get(call, &[]).expect(200).json();
             is_known(&known).then_some(()).ok_or(known.to_string())
         });

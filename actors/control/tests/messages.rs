@@ -84,6 +84,7 @@ fn the_bytes_of_messages_never_change() {
         "06 02 01 ff 00",
     );
     check(ControlMessage::LayoutWanted { after: 300 }, "08 ac02");
+    check(ControlMessage::Barrier { change: 7 }, "0b 07");
     check(
         ControlMessage::StoreRaised {
             version: FormatVersion(12),

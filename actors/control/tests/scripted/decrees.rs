@@ -1,6 +1,7 @@
 //! Proposing, voting on, applying and confirming decrees.
 
 use super::*;
+use crate::limits::STRAGGLER_TICKS_MAX;
 use troupe_base::limits::{CONTROL_INBOX_MAX, DECREE_FINISHED_AFTER_MS, DECREE_STAGGER_MS};
 
 fn photos() -> Command {
@@ -8,18 +9,56 @@ fn photos() -> Command {
 }
 
 #[test]
-fn a_change_is_answered_once_a_majority_holds_it_and_the_closing_of_a_bucket_once_all_do() {
+fn a_change_is_answered_once_all_linked_nodes_hold_it() {
     let mut voter = Voter::new();
     let created = voter.choose(photos());
     let keyed = voter.choose(create_key(KEY, "key"));
-    assert_eq!(voter.answers(), []);
-    assert_eq!(voter.receive(1, created).answers(), [Ok(())]);
-    let closed = voter.choose(Command::CloseBucket { id: BUCKET });
+    assert_eq!(voter.receive(1, created.clone()).answers(), []);
+    assert_eq!(voter.receive(1, keyed).answers(), []);
+    assert_eq!(voter.receive(2, created).answers(), [Ok(())]);
+
+    voter.step(Event::Link {
+        peer: node(2),
+        is_up: false,
+    });
+    assert_eq!(voter.tick(1).answers(), [Ok(())]);
+}
+
+#[test]
+fn a_silent_node_delays_a_change_and_does_not_fail_it() {
+    let ticks_to_answer = |voter: &mut Voter| (1..20).find(|_| voter.tick(1).answers() == [Ok(())]);
+    let mut voter = Voter::new();
+    let created = voter.choose(photos());
+    assert_eq!(ticks_to_answer(&mut voter), None, "there is no majority");
     assert_eq!(
-        [1, 2].map(|peer| voter.receive(peer, closed.clone()).answers()),
-        [vec![], vec![Ok(())]]
+        ticks_to_answer(voter.receive(1, created)),
+        Some(STRAGGLER_TICKS_MAX)
     );
-    assert_eq!(voter.receive(2, keyed).answers(), [Ok(())]);
+
+    let closed = voter.choose(Command::CloseBucket { id: BUCKET });
+    assert_eq!(ticks_to_answer(voter.receive(1, closed)), None);
+    assert_eq!(voter.tick(CONFIRM_MS).answers(), [Ok(())]);
+
+    voter.command(Command::RevokeAll {
+        key: None,
+        up_to_ms: 1,
+    });
+    assert_eq!(ticks_to_answer(&mut voter), Some(STRAGGLER_TICKS_MAX));
+}
+
+#[test]
+fn a_role_that_is_staged_before_the_first_layout_is_answered_once_the_peers_have_stored_it() {
+    let mut voter = Voter::of(&ControlState::default());
+    assert_eq!(voter.command(stage(node(1), "here")).answers(), []);
+    let [rows, barrier] = ["Rows", "Barrier"].map(|name| voter.sent_envelope(name).message);
+
+    let mut peer = Voter::of(&ControlState::default());
+    peer.is_disk_held = true;
+    assert_eq!(peer.receive(1, rows).receive(1, barrier).told("Held"), []);
+    let held = peer.release_disk().sent_envelope("Held").message;
+
+    assert_eq!(voter.receive(1, held.clone()).answers(), []);
+    assert_eq!(voter.receive(2, held).answers(), [Ok(())]);
 }
 
 #[test]

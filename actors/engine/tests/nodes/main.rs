@@ -40,6 +40,7 @@ const KNOWN_BUGS: &[&str] = &[
     "LastingMarkerExpires --scenario Days",
     "CopyTakenForLoss --scenario Days",
     "CorrectionTakenForOldClock --scenario Days",
+    "ChangeAnsweredByAMajority --scenario Days",
     "ReturnedLinkTrusted --scenario Takeovers",
     "HealedLinkDistrusted --scenario Takeovers",
     "HealedDiskDistrusted --scenario Takeovers",

@@ -20,6 +20,8 @@ struct KeyChange {
     id: KeyId,
     exists: bool,
     acknowledged_ms: u64,
+    /// Whether the cluster had settled before it began.
+    was_settled: bool,
 }
 
 impl ControlOracle {
@@ -40,6 +42,7 @@ impl ControlOracle {
 /// Creates a key, and perhaps deletes it again.
 pub(super) async fn change_key(client: &Client) -> Served {
     let Client { run, engine, .. } = client;
+    let was_settled = run.is_settled();
     let id = KeyId::from_random([(); 12].map(|()| run.draw(256) as u8));
     engine.control.change(create_key(id)).await?;
 
@@ -54,17 +57,20 @@ pub(super) async fn change_key(client: &Client) -> Served {
         id,
         exists,
         acknowledged_ms: run.now_ms(),
+        was_settled,
     });
     Ok(())
 }
 
-/// A node that serves knows every change that is a minute old.
+/// A node that serves knows every change that is a minute old. In a settled cluster it knows every
+/// change that was acknowledged.
 pub(super) fn check_keys(client: &Client) {
     let Client { run, engine, .. } = client;
     let snapshot = engine.control.snapshot();
     for change in &run.oracles.control.borrow().keys {
         let is_old = change.acknowledged_ms + CUT_OFF_AFTER_MS < run.now_ms();
-        if is_old && snapshot.key_by_id(change.id).is_some() != change.exists {
+        let must_be_known = is_old || change.was_settled;
+        if must_be_known && snapshot.key_by_id(change.id).is_some() != change.exists {
             run.fail(
                 Promise::ControlIsAgreed,
                 format_args!("the change of {:?} is unknown", change.id),
