@@ -24,6 +24,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use troupe_base::change_signal::ChangeListener;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::job;
 use troupe_base::limits::{
     ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_BUSY_TICK_MS, ANTI_ENTROPY_IDLE_TICK_MS,
     ANTI_ENTROPY_INBOX_MAX, ANTI_ENTROPY_INTERVAL_MS, ANTI_ENTROPY_KEYS_MAX,
@@ -438,10 +439,17 @@ impl AntiEntropyActor {
                 deliver(&shards, shard, updates).await;
                 TaskResult::Delivered(shard)
             }),
-            Some(NotifierAction::Remove) => self.spawn(async move {
-                remove(shards, shard).await;
-                Event::Removed(shard).into()
-            }),
+            Some(NotifierAction::Remove) => {
+                let node = self.parts.node;
+                let layout = Arc::clone(&self.parts.layout);
+                self.spawn(async move {
+                    while layout().is_draining(node, shard) {
+                        job::next_second().await;
+                    }
+                    remove(shards, shard).await;
+                    Event::Removed(shard).into()
+                });
+            }
             None => {}
         }
     }

@@ -139,6 +139,7 @@ pub(crate) enum Effect {
     },
     /// Remove every row of the shard in bounded batches, its clock last, then report
     /// [`Event::Removed`]. Only emitted once no live layout version assigns the shard to this node.
+    /// It waits until the retired versions have drained.
     Remove { shard: ShardIndex },
 }
 

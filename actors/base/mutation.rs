@@ -93,6 +93,10 @@ mutations! {
     ReplayTrustsThePageCache,
     /// Writes stop using a layout version that other nodes still read by.
     WritesLeaveAVersionBeforeItsReaders,
+    /// Replicas leave a retired layout version that writes still use.
+    RetiredVersionNotDrained,
+    /// A request fails if it finds two nodes at different steps of a layout change.
+    LayoutLagNotAwaited,
     /// An operator's change is answered as soon as a majority holds it.
     ChangeAnsweredByAMajority,
     /// An acknowledgement counts although the replica lost data since.

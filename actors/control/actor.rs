@@ -531,9 +531,10 @@ impl PublishedLayouts {
     pub fn in_use_update(&mut self) -> Option<LayoutsInUse> {
         let newest = self.layouts.pop();
         self.layouts.retain(LayoutUse::is_held);
-        let in_use = self.layouts.iter().fold(LayoutsInUse::NONE, |in_use, old| {
-            in_use.with(old.newest, old.reads_by)
-        });
+        let in_use = self
+            .layouts
+            .iter()
+            .fold(LayoutsInUse::NONE, |in_use, old| in_use.with(old.versions));
         self.layouts.extend(newest);
         (self.reported.replace(in_use) != Some(in_use)).then_some(in_use)
     }

@@ -51,6 +51,7 @@ impl Change {
         self.delta.layouts.is_empty()
             && self.delta.trackers.is_empty()
             && self.delta.incarnations.is_empty()
+            && self.delta.electorate == 0
             && self.delta.skipped.is_empty()
             && self.dropped.is_empty()
     }
@@ -267,7 +268,7 @@ impl DurableState {
         if change.keeps_layout() {
             return (rows, None);
         }
-        let layout = self.state.layout_after(&self.layout);
+        let layout = self.state.layout_after(Some(&self.layout));
         (rows, Some(std::mem::replace(&mut self.layout, layout)))
     }
 

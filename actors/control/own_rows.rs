@@ -51,8 +51,7 @@ impl OwnRows {
     /// Records that requests may still use a layout that was replaced. The shell reports later when
     /// they have ended.
     pub(super) fn keep_in_use(&mut self, replaced: &Layout) {
-        let replaced = replaced.watch();
-        self.in_use = self.in_use.with(replaced.newest, replaced.reads_by);
+        self.in_use = self.in_use.with(replaced.watch().versions);
     }
 
     /// The delta of an update. A node that has joined adds its incarnation, if that is new and

@@ -297,7 +297,7 @@ impl Proposals {
     }
 
     /// Makes the storage nodes of the oldest live layout version the voters, once all older
-    /// versions have retired. The first reachable voter proposes the change.
+    /// versions have retired and drained. The first reachable voter proposes the change.
     pub(super) fn move_electorate(
         &mut self,
         durable: &DurableState,
@@ -310,7 +310,11 @@ impl Proposals {
             .voters()
             .into_iter()
             .find(|voter| peers.reaches(*voter));
-        if first == Some(self.node) && self.is_idle() && version > durable.state().electorate {
+        let is_due = first == Some(self.node) && version > durable.state().electorate;
+
+        // Draining only keeps requests from failing, so a node that is down is not awaited.
+        let is_drained = || durable.layout().is_drained(|node| peers.reaches(node));
+        if is_due && self.is_idle() && is_drained() {
             self.submit(None, Command::MoveElectorate { version }, uptime_ms);
         }
     }

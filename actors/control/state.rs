@@ -166,19 +166,17 @@ impl ControlState {
 
     /// The layout that requests are routed by: the live versions, according to the nodes' trackers.
     pub fn layout(&self) -> Layout {
-        Layout::of(
-            self.layouts.values().cloned(),
-            self.progress_of_all(),
-            self.retired_below(),
-        )
+        self.layout_after(None)
     }
 
     /// Like [`ControlState::layout`], but reuses the unchanged parts of `before`.
-    pub(super) fn layout_after(&self, before: &Layout) -> Layout {
-        before.followed_by(
+    pub(super) fn layout_after(&self, before: Option<&Layout>) -> Layout {
+        Layout::following(
+            before,
             self.layouts.values().cloned(),
             self.progress_of_all(),
             self.retired_below(),
+            self.electorate,
         )
     }
 
@@ -200,7 +198,7 @@ impl ControlState {
 
     /// The nodes that vote on decrees: the storage nodes of the electorate's layout version, or
     /// none before the first version. Nodes that a newer version adds start voting once the older
-    /// version has retired, and nodes that it removes vote until then.
+    /// version has drained, and nodes that it removes vote until then.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.layouts
             .get(&self.electorate)

@@ -228,7 +228,7 @@ impl Engine {
         let roles = control.clone();
         let lane = shards.lane().clone();
         let holders = control.clone();
-        let holds = Arc::new(move |shard| holders.snapshot().layout.is_holder(node, shard));
+        let holds = Arc::new(move |shard| holders.snapshot().layout.keeps(node, shard));
         let services = Services::default()
             .trusting(move |peer| roles.trusts(peer))
             .with_disk_health(move || lane.health())

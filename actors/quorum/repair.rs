@@ -35,9 +35,9 @@ pub fn read_repair<'a>(
     let deadline = Duration::from_millis(READ_REPAIR_TIMEOUT_MS);
 
     if node == router.node() {
-        // The layout version that the read uses may have retired. Rows that arrive after that would
+        // The layout version that the read uses may have drained. Rows that arrive after that would
         // never be removed.
-        if !router.layout().is_holder(node, shard) {
+        if !router.layout().keeps(node, shard) {
             return Box::pin(std::future::ready(false));
         }
         let shards = router.shards().clone();

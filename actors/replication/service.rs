@@ -14,9 +14,11 @@ use troupe_base::account::processor::in_turns;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::SIGNAL_RETRY_MS;
 use troupe_causality::SeenMarker;
+use troupe_control::layout::LayoutLag;
 use troupe_polls::bucket_watch::subscribe_to_log;
 use troupe_quorum::history;
 use troupe_quorum::local_replica;
+use troupe_quorum::message::transaction::RequestOutcome;
 use troupe_quorum::message::{
     AwaitedState, ChangesAnswer, Message, MessageError, RegisterAnswer, SubscribeAnswer, WireHash,
     WireSince, WireTransaction, WireWatched, WireWrite, WriteAnswer, encode,
@@ -220,7 +222,7 @@ impl Inner {
         let transaction = Arc::new(transaction.open().map_err(|error| malformed(from, error))?);
         let layout = self.router.layout();
         if layout.version().number < version {
-            return Err(Refusal::NotServed);
+            return Ok(encode(&RequestOutcome::Err(WriteError::NotHere)));
         }
 
         let decided =
@@ -247,13 +249,13 @@ impl Inner {
         shard: ShardIndex,
         request: RegisterRequest,
     ) -> RegisterAnswer {
-        let layout = self.router.layout();
+        // The leader may be the first to know that this node has gained the shard.
+        let is_kept = || self.router.layout().keeps(self.router.node(), shard);
+        let is_kept = LayoutLag::default().until(is_kept).await;
+
         // A leader that knows only retired versions was skipped as dead, and its majorities
         // mean nothing.
-        let is_served =
-            layout.is_holder(self.router.node(), shard) && layout.oldest_live() <= version;
-        drop(layout);
-        if !is_served {
+        if !is_kept || version < self.router.layout().oldest_live() {
             return RegisterAnswer(Err(WriteError::NotHere));
         }
 
@@ -317,7 +319,7 @@ impl Inner {
         let layout = self.router.layout();
         let outcome = match layout.version().number >= version {
             true => writer.write_here(&layout, part, mode).await,
-            false => Err(WriteError::NoCoordinator),
+            false => Err(WriteError::NotHere),
         };
 
         if let Err(error @ WriteError::Unreadable(_)) = &outcome {

@@ -61,8 +61,8 @@ pub enum WriteError {
         #[source]
         Option<StoreError>,
     ),
-    /// The layout gives the shard to other nodes.
-    #[error("this node holds no replica of the item any more, nothing was stored: try again")]
+    /// The replica is at another step of a layout change than the node that has asked it.
+    #[error("the item is moving to other nodes, nothing was stored: try again")]
     NotHere,
     #[error("the node is stopping, nothing was stored: try again at another one")]
     Stopping,
@@ -129,6 +129,9 @@ pub enum WriteError {
     /// The client went away before its transaction was evaluated, so no client receives this.
     #[error("the client has gone, nothing was stored")]
     Abandoned,
+    /// The leader has given way to a replica that ranks before it.
+    #[error("the item's shard is changing its leader, nothing was stored: try again")]
+    Yielded,
 }
 
 /// What the receiver of a [`WriteError`] may conclude and do next.
@@ -167,6 +170,7 @@ impl WriteError {
             | WriteError::QueueFull
             | WriteError::OutOfCandidates
             | WriteError::Abandoned
+            | WriteError::Yielded
             | WriteError::TimeUnknown
             | WriteError::NoCoordinator => WriteErrorClass::NotApplied,
             WriteError::Unknown(_) => WriteErrorClass::OutcomeUnknown,
@@ -313,6 +317,7 @@ mod tests {
             (WriteError::QueueFull, "14"),
             (WriteError::OutOfCandidates, "15"),
             (WriteError::Abandoned, "16"),
+            (WriteError::Yielded, "17"),
         ];
         for (error, bytes) in errors {
             assert_eq!(hex::encode(postcard::to_allocvec(&error).unwrap()), bytes);

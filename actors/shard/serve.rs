@@ -9,9 +9,10 @@ use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::mutation;
+use troupe_control::layout::LayoutLag;
 use troupe_transport::{PeerService, Refusal};
 
-/// Whether this node holds a replica of a shard in any live layout version.
+/// Whether this node holds a replica of a shard in any layout version that is live or draining.
 pub type Holds = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
 
 /// Merges what coordinators send, and answers after the commit.
@@ -37,6 +38,10 @@ impl PeerService for MergeServer {
                 .iter()
                 .map(|merge| (merge.shard, merge.proposal))
                 .collect();
+
+            // The sender may be the first to know that this node has gained a shard.
+            let holds_all = || merges.iter().all(|merge| holds(merge.shard));
+            LayoutLag::default().until(holds_all).await;
 
             // `refusals` has an entry for each merge: `None` if it goes to its shard.
             let mut taken = Vec::new();

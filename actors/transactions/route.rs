@@ -20,7 +20,7 @@ use troupe_base::limits::{
     TRANSACTION_ADMISSION_MS, WRITE_TIMEOUT_S,
 };
 use troupe_base::request_context::{RequestOrigin, current_account};
-use troupe_control::layout::Layout;
+use troupe_control::layout::{Layout, LayoutLag};
 use troupe_quorum::message::transaction::{RequestOutcome, TakeKind, Transaction, TransactionBody};
 use troupe_quorum::message::{Message, WireTransaction, decode};
 use troupe_quorum::router::Router;
@@ -100,17 +100,19 @@ impl Transactions {
 
     /// Has the leader decide a transaction of this node.
     pub async fn run(&self, transaction: &Arc<Transaction>) -> RequestOutcome {
-        let layout = self.router.layout();
+        let mut layout = self.router.layout();
         if !layout.is_assigned() {
             return Err(WriteError::NoLayout);
         }
 
         let mut waits_for_disk = layout.read_set(transaction.partition.shard()).nodes.len() == 1;
+        let mut lag = LayoutLag::default();
         loop {
             match self.ask_in_turn(&layout, transaction, waits_for_disk).await {
                 // The disks of all leaders may be slow, and then the transaction has to wait for
                 // one.
                 Err(WriteError::Overloaded) if !waits_for_disk => waits_for_disk = true,
+                Err(WriteError::NotHere) if lag.pause().await => layout = self.router.layout(),
                 outcome => return outcome,
             }
         }
@@ -157,10 +159,10 @@ impl Transactions {
             .await
             .map_err(|NotAdmitted| WriteError::NotAdmitted)?;
 
-        let is_replica = write_plan(layout, router.node(), shard).is_ok();
-        if !is_replica || !has_write_quorum(router, layout, shard) {
+        if !has_write_quorum(router, layout, shard) {
             return Err(WriteError::NoCoordinator);
         }
+        write_plan(layout, router.node(), shard)?;
 
         if waits_for_disk {
             // A write that is handed to a stalled lane could take effect long after its client has
@@ -275,8 +277,11 @@ impl Transactions {
                     self.changes.note(router, shard, leader, &succession);
                     return decided;
                 }
-                // The leader has yielded to one that comes before it.
-                Ok(Err(WriteError::NotHere)) if restarts < LEADER_RESTARTS_MAX => {
+                // The better leader may be one of a newer read set than `layout` has.
+                Ok(Err(WriteError::Yielded)) if layout.reads_by() < layout.version().number => {
+                    return Err(WriteError::NotHere);
+                }
+                Ok(Err(WriteError::Yielded)) if restarts < LEADER_RESTARTS_MAX => {
                     restarts += 1;
                     succession = finder.succession(router, layout, shard);
                     (coordination, effect) = Coordination::start(succession.ranking(), readers);

@@ -144,11 +144,11 @@ impl CatchUp {
             self.compared.clear();
             transition = match self.task {
                 ShardTask::Receive => Some(Transition::Gained),
-                ShardTask::Remove => Some(Transition::Dropped),
                 ShardTask::Maintain(_) => self.has_row.then_some(Transition::CaughtUp(self.losses)),
-                ShardTask::NotHeld | ShardTask::Recover(_) => None,
+                // The removal tells the shard itself, when it begins.
+                ShardTask::NotHeld | ShardTask::Recover(_) | ShardTask::Remove => None,
             };
-            self.has_row |= transition.is_some();
+            self.has_row |= transition.is_some() || self.task == ShardTask::Remove;
         }
 
         self.update_target(me, view);

@@ -405,10 +405,7 @@ fn a_replica_waits_only_for_its_sources_that_it_has_not_been_compared_with() {
 fn a_removed_shard_that_comes_back_with_the_oldest_version_is_told_that_it_is_complete() {
     let mut catch_up = doing(ShardTask::NotHeld);
     assert_eq!(catch_up.layout_changed(ME, &view(&[(1, &[1, 2])])), None);
-    assert_eq!(
-        catch_up.layout_changed(ME, &view(&[(2, &[2, 3])])),
-        Some(Transition::Dropped)
-    );
+    assert_eq!(catch_up.layout_changed(ME, &view(&[(2, &[2, 3])])), None);
     catch_up.removed(Completeness::new(ShardState::Receiving).status());
     assert_eq!(
         catch_up.layout_changed(ME, &view(&[(3, &[1, 2])])),

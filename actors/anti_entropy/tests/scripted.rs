@@ -1059,7 +1059,7 @@ fn only_a_replica_of_a_shard_that_is_held_is_served() {
     assert_eq!(scene.sides_for(id(2), &scene.side()), [None]);
     (0..ANTI_ENTROPY_PUSHES_MAX).for_each(|_| assert_eq!(scene.pushed(), "Merge"));
     assert_eq!(scene.pushed(), "Declined");
-    assert_eq!(scene.lay_out(&[&[1, 2]], 1), "Dropped, Remove");
+    assert_eq!(scene.lay_out(&[&[1, 2]], 1), "Remove");
     assert_eq!(
         (segments(&mut scene, 1).as_str(), scene.progress().dropping),
         ("Declined", 1)

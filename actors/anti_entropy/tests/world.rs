@@ -332,7 +332,13 @@ impl World {
                     .push(format!("{} node {node}: {transition:?}", self.now_ms));
                 self.nodes[node].replica.completeness.apply(transition);
             }
-            Effect::Remove { .. } => self.nodes[node].is_being_removed = true,
+            Effect::Remove { .. } => {
+                let own = &mut self.nodes[node];
+                own.replica
+                    .completeness
+                    .apply(troupe_shard::Transition::Dropped);
+                own.is_being_removed = true;
+            }
         }
     }
 

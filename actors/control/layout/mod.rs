@@ -25,9 +25,10 @@
 //!    replicas than before ([`LayoutParameters::needs_more_of_each_replica`]). Then the replicas
 //!    that stay are compared too.
 //! 4. **Released.** A node releases the older versions once none of its reads uses them.
-//! 5. **Retired**, when every node with a role has released the older version. Writes stop using
-//!    it, and nodes may drop the shards that they held only in it. If writes stopped earlier, a
-//!    slow reader would miss them.
+//! 5. **Retired**, when every node with a role has released the older version. New writes stop
+//!    using it. If they stopped earlier, a slow reader would miss them.
+//! 6. **Drained**, when no reachable node has a request left that uses the older version. The
+//!    voters then hand over to those of the newer one, and nodes drop the shards that they lost.
 //!
 //! A version that is not complete can be *withdrawn*: the next version repeats the one that is
 //! read, and takes over by the same steps.
@@ -35,6 +36,7 @@
 //! Only nodes with a role plan reads and writes, because a layout change waits only for them.
 
 mod assignment;
+mod lag;
 mod parameters;
 mod progress;
 mod routes;
@@ -43,6 +45,7 @@ pub(crate) mod tests;
 mod version;
 
 pub use assignment::{Assignment, AssignmentError};
+pub use lag::LayoutLag;
 pub use parameters::{
     Consistency, LayoutParameters, NodeRole, ParameterChanges, RoleError, StagedRole,
     ZoneRedundancy,

@@ -20,6 +20,8 @@ pub struct Tracker {
     pub released: u64,
     /// It knows that all versions below this one have retired.
     pub retired: u64,
+    /// None of its requests sends anything to the replicas of versions below this one any more.
+    pub drained: u64,
     /// By version: the shards for which the node holds all data of the replicas in older live
     /// versions. Versions up to `retired` are no longer needed and are omitted.
     pub synced: BTreeMap<u64, ShardSet>,
@@ -39,6 +41,7 @@ impl Tracker {
         self.acked = self.acked.max(other.acked);
         self.released = self.released.max(other.released);
         self.retired = self.retired.max(other.retired);
+        self.drained = self.drained.max(other.drained);
         for (version, shards) in &other.synced {
             self.synced.entry(*version).or_default().extend_with(shards);
         }
@@ -84,6 +87,11 @@ impl NodeProgress {
         self.tracker.released.max(self.skipped.acked) >= version
     }
 
+    /// Whether the node has drained the versions below `version` or is skipped.
+    pub fn has_drained(&self, version: u64) -> bool {
+        self.tracker.drained.max(self.skipped.acked) >= version
+    }
+
     /// Whether the node has synced `shard` for `version`, or its data was given up.
     pub fn has_synced(&self, shard: ShardIndex, version: u64) -> bool {
         self.skipped.synced >= version || self.tracker.has_synced(shard, version)
@@ -97,6 +105,8 @@ pub struct LayoutsInUse {
     pub newest: u64,
     /// The lowest version that one of them reads by.
     pub reads_by: u64,
+    /// The lowest version that is live in one of them.
+    pub oldest: u64,
 }
 
 impl LayoutsInUse {
@@ -104,12 +114,14 @@ impl LayoutsInUse {
     pub const NONE: LayoutsInUse = LayoutsInUse {
         newest: u64::MAX,
         reads_by: u64::MAX,
+        oldest: u64::MAX,
     };
 
-    pub fn with(self, newest: u64, reads_by: u64) -> LayoutsInUse {
+    pub fn with(self, other: LayoutsInUse) -> LayoutsInUse {
         LayoutsInUse {
-            newest: self.newest.min(newest),
-            reads_by: self.reads_by.min(reads_by),
+            newest: self.newest.min(other.newest),
+            reads_by: self.reads_by.min(other.reads_by),
+            oldest: self.oldest.min(other.oldest),
         }
     }
 }
@@ -202,14 +214,15 @@ mod tests {
 
     /// Trackers as they arise: by joining.
     fn tracker() -> impl Strategy<Value = Tracker> {
-        let numbers = (0..4_u64, 0..4_u64, 0..4_u64);
+        let numbers = (0..4_u64, 0..4_u64, 0..4_u64, 0..4_u64);
         (numbers, btree_map(0..4_u64, shards(), 0..3)).prop_map(
-            |((acked, released, retired), synced)| {
+            |((acked, released, retired, drained), synced)| {
                 let mut tracker = Tracker::default();
                 tracker.join(&Tracker {
                     acked,
                     released,
                     retired,
+                    drained,
                     synced,
                 });
                 tracker

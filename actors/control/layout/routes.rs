@@ -64,6 +64,8 @@ pub struct Layout {
 #[derive(Debug)]
 struct Routes {
     live: LiveVersions,
+    /// The versions that have retired, but not drained.
+    draining: Vec<Arc<LayoutVersion>>,
     progress: ProgressByNode,
     sets: Arc<ReplicaSets>,
 }
@@ -91,9 +93,8 @@ struct ShardSets {
 #[derive(Clone, Debug)]
 pub struct LayoutUse {
     shared: Weak<Routes>,
-    pub newest: u64,
-    /// The version that it reads by.
-    pub reads_by: u64,
+    /// The versions that it uses.
+    pub versions: LayoutsInUse,
 }
 
 impl LayoutUse {
@@ -127,26 +128,21 @@ impl Layout {
         progress: BTreeMap<NodeId, NodeProgress>,
         retired_below: u64,
     ) -> Layout {
-        Layout::build(None, versions, progress, retired_below)
+        Layout::following(None, versions, progress, retired_below, u64::MAX)
     }
 
-    /// Like [`Layout::of`], but shares unchanged parts with `self`. A layout change takes many
+    /// Like [`Layout::of`], but shares unchanged parts with `before`. A layout change takes many
     /// small steps, and every node recomputes its layout at each.
-    pub fn followed_by(
-        &self,
+    ///
+    /// The retired versions from `electorate` on [are draining](Layout::is_draining).
+    pub fn following(
+        before: Option<&Layout>,
         versions: impl IntoIterator<Item = Arc<LayoutVersion>>,
         progress: BTreeMap<NodeId, NodeProgress>,
         retired_below: u64,
+        electorate: u64,
     ) -> Layout {
-        Layout::build(Some(&self.shared), versions, progress, retired_below)
-    }
-
-    fn build(
-        before: Option<&Routes>,
-        versions: impl IntoIterator<Item = Arc<LayoutVersion>>,
-        progress: BTreeMap<NodeId, NodeProgress>,
-        retired_below: u64,
-    ) -> Layout {
+        let before = before.map(|before| &*before.shared);
         let known = before.map_or(&[][..], |before| &before.live.versions);
         let expand = |version: Arc<LayoutVersion>| {
             let known = known
@@ -172,6 +168,12 @@ impl Layout {
         let versions: Vec<ExpandedVersion> = versions.into_iter().map(expand).collect();
         let live = LiveVersions::of(&versions, &progress, retired_below);
 
+        let undrained = electorate..live.versions[0].version.number;
+        let all = retired
+            .into_iter()
+            .chain(versions.into_iter().map(|it| it.version));
+        let draining = all.filter(|it| undrained.contains(&it.number)).collect();
+
         // Most progress changes no route, and then the replica sets are reused.
         let unchanged = before.filter(|before| before.live.has_same_routes(&live));
         let sets = unchanged.map_or_else(
@@ -181,6 +183,7 @@ impl Layout {
         Layout {
             shared: Arc::new(Routes {
                 live,
+                draining,
                 progress,
                 sets,
             }),
@@ -422,11 +425,26 @@ impl Layout {
         ShardIndex::all().any(|shard| self.is_sole_holder(node, shard))
     }
 
-    /// Whether `node` may drop its rows of `shard`: no live version gives it the shard, so no read
-    /// asks for it. Nodes with an outdated layout may still send writes for a moment, and refusing
-    /// them is safe.
-    pub fn may_drop(&self, node: NodeId, shard: ShardIndex) -> bool {
-        self.is_assigned() && !self.is_holder(node, shard)
+    /// Whether `node` has `shard` in a version that has retired, but that requests may still use.
+    pub fn is_draining(&self, node: NodeId, shard: ShardIndex) -> bool {
+        mutation!(RetiredVersionNotDrained => return false);
+        let mut draining = self.shared.draining.iter();
+        draining.any(|version| version.assignment.holds(node, shard))
+    }
+
+    /// Whether `node` stores what other nodes send it for `shard`. Otherwise it drops its rows, and
+    /// any that arrived later would stay for ever.
+    pub fn keeps(&self, node: NodeId, shard: ShardIndex) -> bool {
+        self.is_holder(node, shard) || self.is_draining(node, shard)
+    }
+
+    /// Whether no request uses a retired version, at the nodes with a role for which `is_awaited`.
+    pub fn is_drained(&self, is_awaited: impl Fn(NodeId) -> bool) -> bool {
+        let mut awaited = self.nodes().into_iter().filter(|node| is_awaited(*node));
+        awaited.all(|node| {
+            self.progress(node)
+                .is_some_and(|node| node.has_drained(self.oldest_live()))
+        })
     }
 
     /// Whether `node` may plan reads and writes: only nodes with a role are waited for when the
@@ -456,6 +474,7 @@ impl Layout {
             acked,
             released,
             retired: self.oldest_live(),
+            drained: self.oldest_live().min(in_use.oldest),
             synced: BTreeMap::new(),
         }
     }
@@ -463,11 +482,12 @@ impl Layout {
     /// Returns a weak reference that detects whether this layout is still held.
     pub fn watch(&self) -> LayoutUse {
         let shared = Arc::downgrade(&self.shared);
-        LayoutUse {
-            shared,
+        let versions = LayoutsInUse {
             newest: self.version().number,
-            reads_by: self.shared.live.reads_by(),
-        }
+            reads_by: self.reads_by(),
+            oldest: self.oldest_live(),
+        };
+        LayoutUse { shared, versions }
     }
 
     fn newest(&self) -> &ExpandedVersion {

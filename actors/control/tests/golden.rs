@@ -275,12 +275,13 @@ fn how_far_nodes_are_with_a_layout() {
         acked: 4,
         released: 3,
         retired: 2,
+        drained: 1,
         synced: [(4, shards)].into(),
     };
     check(
         with(|d| _ = d.trackers.insert((NODE, incarnation), tracker)),
         &format!("0c {node} 07"),
-        &format!("01 04 03 02 01 04 01 {}", "00".repeat(15)),
+        &format!("01 04 03 02 01 01 04 01 {}", "00".repeat(15)),
     );
     let skipped = Skipped {
         acked: 4,

@@ -189,16 +189,19 @@ fn tracker() -> impl Strategy<Value = Tracker> {
         0..3,
     );
     let synced = btree_map(0..4_u64, shards.prop_map(ShardSet::from_iter), 0..3);
-    (0..4_u64, 0..4_u64, 0..4_u64, synced).prop_map(|(acked, released, retired, synced)| {
-        let mut tracker = Tracker::default();
-        tracker.merge_with(&Tracker {
-            acked,
-            released,
-            retired,
-            synced,
-        });
-        tracker
-    })
+    (0..4_u64, 0..4_u64, 0..4_u64, 0..4_u64, synced).prop_map(
+        |(acked, released, retired, drained, synced)| {
+            let mut tracker = Tracker::default();
+            tracker.merge_with(&Tracker {
+                acked,
+                released,
+                retired,
+                drained,
+                synced,
+            });
+            tracker
+        },
+    )
 }
 
 fn progress() -> impl Strategy<Value = ControlState> {

@@ -137,7 +137,12 @@ fn a_node_acknowledges_a_layout_once_it_knows_that_no_request_holds_the_one_befo
             .progress(NODE)
             .map_or(0, |progress| progress.tracker.acked)
     };
-    assert_eq!(acked_after(LayoutsInUse::NONE.with(1, 1)), 1);
+    let first = LayoutsInUse {
+        newest: 1,
+        reads_by: 1,
+        oldest: 1,
+    };
+    assert_eq!(acked_after(first), 1);
     assert_eq!(acked_after(LayoutsInUse::NONE), 2);
 }
 

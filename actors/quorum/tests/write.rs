@@ -100,6 +100,10 @@ fn without_candidates_the_answer_is_the_first_reason_that_one_gave() {
         last([NOT_SENT, NOT_SENT]),
         Effect::Answer(Err(WriteError::NoCoordinator))
     );
+    assert_eq!(
+        last([WriteAttempt::Remote(Err(WriteError::NotHere)), NOT_SENT]),
+        Effect::Answer(Err(WriteError::NotHere))
+    );
     let full = || WriteAttempt::Remote(Err(WriteError::InsufficientStorage(None)));
     assert_eq!(
         last([full(), NOT_SENT]),

@@ -35,7 +35,8 @@ pub enum Effect {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Coordination {
     candidates: VecDeque<NodeId>,
-    /// The answer if no candidate is left: the first specific reason that one gave.
+    /// The answer if no candidate is left: the first specific reason that one gave. Without
+    /// one, [`WriteError::NotHere`] tells the caller to try again by its newest layout.
     refusal: WriteError,
 }
 
@@ -59,9 +60,9 @@ impl Coordination {
             WriteAttempt::Local(Ok(())) | WriteAttempt::Remote(Ok(())) => {
                 return Effect::Answer(Ok(()));
             }
-            // For the client, a node that is stopping or has lost the shard is one more replica
-            // that cannot be reached.
-            WriteAttempt::Remote(Err(WriteError::Stopping | WriteError::NotHere)) => {
+            // For the client, a node that is stopping or has yielded is one more replica that
+            // cannot be reached.
+            WriteAttempt::Remote(Err(WriteError::Stopping | WriteError::Yielded)) => {
                 WriteError::NoCoordinator
             }
             WriteAttempt::Local(Err(error)) | WriteAttempt::Remote(Err(error)) => error,
@@ -78,7 +79,11 @@ impl Coordination {
                 Effect::Answer(Err(error))
             }
             WriteErrorClass::NotApplied => {
-                if self.refusal == WriteError::NoCoordinator {
+                let is_vague = matches!(
+                    self.refusal,
+                    WriteError::NoCoordinator | WriteError::NotHere
+                );
+                if is_vague && error != WriteError::NoCoordinator {
                     self.refusal = error;
                 }
                 self.next()

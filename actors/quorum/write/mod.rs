@@ -16,11 +16,12 @@ use self::core::{
 use crate::message::{Message, WireWrite, WriteAnswer, Written};
 use crate::router::Router;
 use futures_util::future::{join, join_all};
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::COORDINATE_TIMEOUT_S;
-use troupe_control::layout::Layout;
+use troupe_control::layout::{Layout, LayoutLag};
 use troupe_shard::{BatchPart, ItemWrite, Quota, Receipt, UnknownCause, WriteError, WritePlan};
 use troupe_store::totals::Growth;
 use troupe_transport::RequestError;
@@ -179,9 +180,11 @@ impl Writer<'_> {
             return Err(WriteError::NoLayout);
         }
 
-        let candidates = candidates(layout, part.shard, |nodes| self.router.nearest(nodes));
-        let (mut coordination, mut effect) =
-            Coordination::start(candidates, &layout.read_set(part.shard).nodes);
+        let start = |layout: &Layout| {
+            let candidates = candidates(layout, part.shard, |nodes| self.router.nearest(nodes));
+            Coordination::start(candidates, &layout.read_set(part.shard).nodes)
+        };
+        let (mut coordination, mut effect) = start(layout);
         if let Some(error) = local_refusal {
             effect = coordination.step(WriteAttempt::Local(Err(error)));
         }
@@ -189,17 +192,24 @@ impl Writer<'_> {
         // The core learns only whether an attempt succeeded. What the coordinator reported is kept
         // here.
         let mut written = Written::default();
+        let mut layout = Cow::Borrowed(layout);
+        let mut lag = LayoutLag::default();
         loop {
             let attempt = match effect {
                 Effect::Ask(node) if node == self.router.node() => {
-                    let outcome = self.write_here(layout, part.clone(), mode).await;
+                    let outcome = self.write_here(&layout, part.clone(), mode).await;
                     WriteAttempt::Local(outcome.map(|reported| written = reported))
                 }
-                Effect::Ask(node) => match self.write_at(node, layout, &part, mode).await {
+                Effect::Ask(node) => match self.write_at(node, &layout, &part, mode).await {
                     Ok(outcome) => WriteAttempt::Remote(outcome.map(|reported| written = reported)),
                     Err(error) => WriteAttempt::NoAnswer(error),
                 },
                 Effect::Answer(outcome) => {
+                    if outcome == Err(WriteError::NotHere) && lag.pause().await {
+                        layout = Cow::Owned(self.router.layout());
+                        (coordination, effect) = start(&layout);
+                        continue;
+                    }
                     return outcome
                         .map(|()| written)
                         .inspect_err(|error| self.router.counts().write_failed(error));
@@ -250,12 +260,10 @@ impl Writer<'_> {
         mode: WriteMode,
     ) -> Result<Written, WriteError> {
         let BatchPart { shard, writes } = part;
-        let Ok(mut plan) = write_plan(layout, self.router.node(), shard) else {
-            return Err(WriteError::NoCoordinator);
-        };
         if !has_write_quorum(self.router, layout, shard) {
             return Err(WriteError::NoCoordinator);
         }
+        let mut plan = write_plan(layout, self.router.node(), shard)?;
         plan.quota = self.quota;
 
         match mode {

@@ -1017,7 +1017,7 @@ impl Decision {
         self.has_yielded = true;
         // The ballots of the leader that takes over are no reason to pause once it has gone again.
         self.term.is_current = false;
-        self.fail(WriteError::NotHere);
+        self.fail(WriteError::Yielded);
     }
 
     /// This leader cannot go on. If it has proposed the group's writes, another one may finish

@@ -659,13 +659,13 @@ fn a_leader_pauses_for_a_rival_at_work_but_not_for_ballots_that_it_has_missed() 
     ));
     assert_eq!(idle.reply(1, OUTBID), "prepare 1");
     let mut superseded = busy.next(create());
-    assert_eq!(superseded.step(Event::Superseded), "NotHere");
+    assert_eq!(superseded.step(Event::Superseded), "Yielded");
     assert_eq!(superseded.next(create()).reply(1, OUTBID), "prepare 1");
 }
 
 #[test]
 fn a_leader_gives_way_once_to_one_that_has_returned_unless_it_is_about_to_finish() {
-    assert_eq!(Leader::new(plan(3)).step(Event::Superseded), "NotHere");
+    assert_eq!(Leader::new(plan(3)).step(Event::Superseded), "Yielded");
     let mut leader = Leader::proposing();
     assert_eq!(
         [leader.step(Event::Superseded), leader.reply(2, OUTBID)],

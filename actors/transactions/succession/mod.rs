@@ -288,7 +288,7 @@ impl Tenure {
     /// The error with which a queued request is sent on to another replica; `None` if it stays.
     pub(crate) fn refusal(self, stance: Stance, request: QueueTerms) -> Option<WriteError> {
         match stance {
-            Stance::Substitute if request.generation < self.generation => Some(WriteError::NotHere),
+            Stance::Substitute if request.generation < self.generation => Some(WriteError::Yielded),
             Stance::Unfit if !request.waits_for_disk => Some(WriteError::Overloaded),
             Stance::Stopping if !request.waits_for_disk => Some(WriteError::Stopping),
             Stance::First | Stance::Substitute | Stance::Unfit | Stance::Stopping => None,

@@ -126,7 +126,7 @@ fn a_substitute_yields_a_request_unless_the_better_leader_has_just_refused_it() 
     let refused_elsewhere = tenure.admit(false, false);
     let group = [while_first, refused_elsewhere];
     let refusals = group.map(|request| tenure.refusal(Stance::Substitute, request));
-    assert_eq!(refusals, [Some(WriteError::NotHere), None]);
+    assert_eq!(refusals, [Some(WriteError::Yielded), None]);
     assert!(tenure.interruption(Stance::Substitute, &group).is_none());
 
     assert_eq!(tenure.pause(false, CONDITIONAL_PAUSES_MS[0], 1000, 0), 1000);

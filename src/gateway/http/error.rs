@@ -506,6 +506,7 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         | WriteError::QueueFull
         | WriteError::OutOfCandidates
         | WriteError::Abandoned
+        | WriteError::Yielded
         | WriteError::TimeUnknown
         | WriteError::Unknown(_) => UNAVAILABLE,
     }

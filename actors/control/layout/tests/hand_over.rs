@@ -179,7 +179,7 @@ impl Cluster {
                     .writing
                     .iter()
                     .fold(LayoutsInUse::NONE, |held, (layout, _)| {
-                        held.with(layout.version().number, layout.watch().reads_by)
+                        held.with(layout.watch().versions)
                     });
                 let reported = member.layout.own_tracker(node, held);
                 self.report(node, &reported);
@@ -187,7 +187,7 @@ impl Cluster {
             80..95 => self.compare(node),
             _ => {
                 let member = self.member(node);
-                if member.layout.may_drop(node, shard()) {
+                if !member.layout.keeps(node, shard()) {
                     member.data.clear();
                 }
             }

@@ -143,12 +143,12 @@ fn replicas_that_a_version_brings_back_are_read_only_once_they_compared() {
     );
     let layout = Layout::of(there.clone(), BTreeMap::new(), 0);
     assert_eq!(
-        layout.watch().reads_by,
+        layout.reads_by(),
         1,
         "a reader by version 3 would miss what is written by version 2"
     );
     let layout = Layout::of(there, all_report(&[1, 2, 3, 4, 5], &synced(3, 3)), 0);
-    assert_eq!(layout.watch().reads_by, 3);
+    assert_eq!(layout.reads_by(), 3);
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_version_retires_when_every_node_reads_by_the_next_one_and_not_before() {
     progress.extend(all_report(&[3], &acked(2)));
     let layout = Layout::of(versions.clone(), progress.clone(), 0);
     assert_eq!(
-        (layout.oldest_live(), layout.may_drop(node(1), shard())),
+        (layout.oldest_live(), !layout.keeps(node(1), shard())),
         (1, false)
     );
     progress.extend(all_report(
@@ -177,7 +177,7 @@ fn a_version_retires_when_every_node_reads_by_the_next_one_and_not_before() {
         (layout.oldest_live(), sets(&layout)),
         (2, vec![nodes(&[4, 5, 6])])
     );
-    assert!(layout.may_drop(node(1), shard()) && !layout.may_drop(node(4), shard()));
+    assert!(!layout.keeps(node(1), shard()) && layout.keeps(node(4), shard()));
     assert!(layout.has_role(node(4)) && !layout.has_role(node(1)));
 
     let layout = Layout::of(versions, BTreeMap::new(), 2);
@@ -212,14 +212,12 @@ fn replicas_that_stay_compare_before_fewer_of_them_are_read() {
     let fewer = versions_of(&[(3, &[1, 2, 3]), (2, &[1, 2])]);
     let layout = Layout::of(fewer.clone(), all_report(&[1, 2, 3], &acked(2)), 0);
     assert_eq!(
-        (layout.comparing_all(), layout.watch().reads_by),
+        (layout.comparing_all(), layout.reads_by()),
         (BTreeSet::from([2]), 1)
     );
     assert_eq!(layout.to_sync(node(1)).len(), 1024);
     assert_eq!(
-        Layout::of(fewer, all_report(&[1, 2, 3], &synced(2, 2)), 0)
-            .watch()
-            .reads_by,
+        Layout::of(fewer, all_report(&[1, 2, 3], &synced(2, 2)), 0).reads_by(),
         2
     );
     let more = Layout::of(
@@ -263,7 +261,7 @@ fn a_stricter_mode_is_read_by_once_the_replicas_compared() {
         0,
     );
     assert_eq!(
-        (layout.watch().reads_by, layout.to_sync(node(1)).len()),
+        (layout.reads_by(), layout.to_sync(node(1)).len()),
         (2, 1024)
     );
 }
@@ -334,6 +332,16 @@ fn giving_up_the_data_of_dead_nodes_never_drops_what_running_nodes_hold() {
 }
 
 #[test]
+fn a_node_has_drained_a_retired_version_only_once_no_request_writes_to_it() {
+    let versions = versions(&[&[1, 2, 3], &[1, 2, 4]]);
+    let before = Layout::of(versions.clone(), BTreeMap::new(), 0);
+    let after = Layout::of(versions, BTreeMap::new(), 2);
+    let drained = |held| after.own_tracker(node(1), held).drained;
+    assert_eq!(drained(before.watch().versions), 1);
+    assert_eq!(drained(LayoutsInUse::NONE), 2);
+}
+
+#[test]
 fn a_node_acks_a_version_only_once_no_request_uses_an_older_one() {
     let layout = Layout::of(versions(&[&[1, 2, 3], &[1, 2, 4]]), BTreeMap::new(), 0);
     let reported = |held| layout.own_tracker(node(1), held);
@@ -342,10 +350,16 @@ fn a_node_acks_a_version_only_once_no_request_uses_an_older_one() {
         Tracker {
             released: 1,
             retired: 1,
+            drained: 1,
             ..acked(2)
         }
     );
-    assert_eq!(reported(LayoutsInUse::NONE.with(1, 1)).acked, 1);
+    let first = LayoutsInUse {
+        newest: 1,
+        reads_by: 1,
+        oldest: 1,
+    };
+    assert_eq!(reported(first).acked, 1);
     assert_eq!(
         layout.own_tracker(node(9), LayoutsInUse::NONE),
         Tracker::default(),
@@ -392,7 +406,7 @@ fn an_updated_layout_equals_one_that_is_built_from_scratch() {
     for (known, progress, retired_below) in steps {
         let known = || versions[..known].iter().cloned();
         let anew = Layout::of(known(), progress.clone(), retired_below);
-        let after = before.followed_by(known(), progress, retired_below);
+        let after = Layout::following(Some(&before), known(), progress, retired_below, u64::MAX);
         assert_eq!(sets(&after), sets(&anew));
         assert_eq!(after.read_set(shard()), anew.read_set(shard()));
         assert_eq!(

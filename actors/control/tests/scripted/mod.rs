@@ -401,6 +401,7 @@ fn retired(mut state: ControlState) -> ControlState {
             acked: newest,
             released: newest,
             retired: newest,
+            drained: newest,
             ..Tracker::default()
         };
         state.incarnations.insert(node, latest(1, Incarnation(1)));

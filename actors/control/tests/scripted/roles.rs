@@ -65,6 +65,29 @@ fn the_first_reachable_voter_moves_the_electorate_once_the_older_version_has_ret
 }
 
 #[test]
+fn a_retired_version_drains_until_no_linked_node_uses_it() {
+    let mut state = retired(with_versions(&[&[ME], &[2]]));
+    state
+        .trackers
+        .get_mut(&(node(2), Incarnation(1)))
+        .unwrap()
+        .drained = 1;
+    let keeps = |voter: &Voter| voter.state().layout().keeps(node(ME), ShardIndex::FIRST);
+
+    let mut voter = Voter::of(&state);
+    assert!(keeps(voter.tick(1)));
+    voter.receive(2, gossip(&retired(state.clone())));
+    assert!(!keeps(voter.tick(1)));
+
+    let mut voter = Voter::of(&state);
+    voter.step(Event::Link {
+        peer: node(2),
+        is_up: false,
+    });
+    assert!(!keeps(voter.tick(1)));
+}
+
+#[test]
 fn earlier_voters_stay_trusted_until_the_decree_that_replaced_them_is_held() {
     let mut voter = Voter::of(&retired(with_versions(&[&[1, 2, 3], &[2, 3]])));
     assert_eq!(

@@ -41,6 +41,8 @@ const KNOWN_BUGS: &[&str] = &[
     "CopyTakenForLoss --scenario Days",
     "CorrectionTakenForOldClock --scenario Days",
     "ChangeAnsweredByAMajority --scenario Days",
+    "LayoutLagNotAwaited --scenario Days",
+    "RetiredVersionNotDrained --scenario Days",
     "ReturnedLinkTrusted --scenario Takeovers",
     "HealedLinkDistrusted --scenario Takeovers",
     "HealedDiskDistrusted --scenario Takeovers",

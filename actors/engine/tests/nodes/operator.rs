@@ -2,11 +2,11 @@
 
 use crate::clients::users::KEY;
 use crate::node::{Node, id_of};
-use crate::run::Run;
+use crate::run::{Promise, Run};
 use std::rc::Rc;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::ISSUED_AHEAD_MS_MAX;
-use troupe_control::layout::{NodeRole, StagedRole};
+use troupe_control::layout::{NodeRole, ParameterChanges, StagedRole};
 use troupe_control::{Command, Control, ControlError, KeyId, Limits, SecretKey};
 use troupe_engine::Engine;
 use troupe_membership::MemberState;
@@ -16,7 +16,7 @@ use troupe_transport::Transport;
 /// Applies the first layout, and creates the users' access key.
 pub(crate) async fn found(run: Rc<Run>, control: Control) {
     let roles = (0..run.plan.nodes).map(|machine| role(machine, machine < run.plan.storage_nodes));
-    apply(&control, roles.collect())
+    apply(&control, roles.collect(), None)
         .await
         .expect("no fault has begun");
 
@@ -44,10 +44,31 @@ pub(crate) async fn change_layout(run: Rc<Run>, control: Control) {
         .map(|_| run.random().below(nodes + 1))
         .collect();
     let roles = (0..nodes).map(|machine| role(machine, !gateways.contains(&machine)));
-    let outcome = apply(&control, roles.collect()).await;
+    let outcome = apply(&control, roles.collect(), None).await;
     run.note(format_args!(
         "a layout with the gateways {gateways:?}: {outcome:?}"
     ));
+}
+
+/// Gives all shards to `copies` neighbouring machines, of which `first` leads.
+pub(crate) async fn move_shards(run: Rc<Run>, control: Control, first: usize, copies: usize) {
+    let nodes = run.plan.nodes;
+    run.note(format_args!("{copies} copies, from machine {first} on"));
+
+    let roles = (0..nodes).map(|step| role((first + step) % nodes, step < copies));
+    let parameters = ParameterChanges {
+        replication_factor: Some(copies as u8),
+        leader_zones: Some([format!("zone{first}")].into()),
+        ..ParameterChanges::default()
+    };
+    if let Err(error) = apply(&control, roles.collect(), Some(parameters)).await {
+        run.fail(Promise::CallsAreServed, error);
+    }
+}
+
+/// Whether the layout `version` has taken over at a node, which has deleted the shards that it lost.
+pub(crate) fn has_moved_to(engine: &Engine, version: u64) -> bool {
+    engine.control.snapshot().electorate == version && engine.entropy.progress().dropping == 0
 }
 
 /// Why the node would need an operator if it stayed as it is.
@@ -138,13 +159,14 @@ fn role(machine: usize, stores: bool) -> (NodeId, StagedRole) {
     (id_of(machine), StagedRole::Assign(role))
 }
 
-async fn apply(control: &Control, roles: Vec<(NodeId, StagedRole)>) -> Result<(), ControlError> {
+async fn apply(
+    control: &Control,
+    roles: Vec<(NodeId, StagedRole)>,
+    parameters: Option<ParameterChanges>,
+) -> Result<(), ControlError> {
     let version = control.snapshot().layout.version().number + 1;
     control
-        .change(Command::StageLayout {
-            roles,
-            parameters: None,
-        })
+        .change(Command::StageLayout { roles, parameters })
         .await?;
     control.change(Command::ApplyLayout { version }).await
 }

@@ -16,7 +16,8 @@ const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 pub(crate) enum Scenario {
     /// Faults that overlap. Clients may be refused, but never misled.
     Faults,
-    /// Ordinary days, one event after the other. What loses nothing costs nothing.
+    /// Ordinary days, one event after the other. What loses nothing costs nothing. In the end
+    /// the shards move twice, and no call may fail meanwhile.
     Days,
     /// One fault after the other, while clients send only transactions, and may not wait long.
     /// The layout makes the first machine their leader.

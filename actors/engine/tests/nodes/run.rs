@@ -85,6 +85,8 @@ pub(crate) struct Run {
     pub(crate) phase: Cell<Phase>,
     /// When the next episode begins or ends.
     pub(crate) next_event_ms: Cell<u64>,
+    /// Whether a settled cluster is changing its layout. Clients then hardly pause.
+    pub(crate) is_moving: Cell<bool>,
     /// The first promise that was broken, and how.
     pub(crate) broken: OnceCell<(Promise, String)>,
     now_ms: Cell<u64>,
@@ -100,6 +102,7 @@ impl Run {
             stores: RefCell::default(),
             phase: Cell::new(Phase::Founding),
             next_event_ms: Cell::new(0),
+            is_moving: Cell::new(false),
             broken: OnceCell::new(),
             now_ms: Cell::new(0),
             random: RefCell::new(random),

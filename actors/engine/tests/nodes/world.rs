@@ -88,6 +88,14 @@ impl World {
 
         self.enter(Phase::Settled);
         self.pass(SETTLED_MS)?;
+        if self.run.plan.scenario == Scenario::Days && self.run.plan.nodes > 1 {
+            // With fewer copies, a change can replace all replicas of a shard.
+            let copies = self.run.plan.copies();
+            let fewer = 1 + self.run.random().below(copies);
+            let first = (self.run.plan.nodes - fewer).max(1);
+            self.move_shards(first, fewer)?;
+            self.move_shards(0, copies)?;
+        }
 
         self.enter(Phase::Resting);
         self.wait(SETTLED_MS, Promise::CallsAreServed, |world| {
@@ -115,6 +123,26 @@ impl World {
         self.machines[0]
             .with_engine(|engine| actix_rt::spawn(operator::found(run, engine.control.clone())));
         self.wait(MINUTE_MS, Promise::CallsAreServed, World::alarm)
+    }
+
+    /// Changes the layout of a settled cluster, whose clients call without a pause meanwhile.
+    fn move_shards(&mut self, first: usize, copies: usize) -> Option<()> {
+        let run = Rc::clone(&self.run);
+        let control = self.machines[0].with_engine(|engine| engine.control.clone());
+        let control = control.expect("it has no alarm");
+        let version = control.snapshot().layout.version().number + 1;
+        self.machines[0]
+            .with_engine(|_| actix_rt::spawn(operator::move_shards(run, control, first, copies)));
+
+        self.run.is_moving.set(true);
+        self.wait(MINUTE_MS, Promise::CallsAreServed, |world| {
+            let has_moved = |engine: &_| operator::has_moved_to(engine, version);
+            let mut machines = world.machines.iter();
+            let late = machines.position(|it| it.with_engine(has_moved) != Some(true))?;
+            Some(format!("node {late}: shards are moving"))
+        })?;
+        self.run.is_moving.set(false);
+        Some(())
     }
 
     fn enter(&self, phase: Phase) {

@@ -1,13 +1,18 @@
 use std::sync::Arc;
+use std::time::Duration;
 use troupe_base::ids::{NodeId, SortKey, WriterId};
 use troupe_causality::{CLOSED, Context, Item, Value};
+use troupe_control::Command;
+use troupe_control::layout::StagedRole;
 use troupe_shard::clock::{Moment, PeerSide};
 use troupe_shard::message::{MergeAnswer, MergeRequest};
 use troupe_shard::{
     BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, ShardLimits, States, UnknownCause,
     WriteError,
 };
-use troupe_test_engines::{Cluster, partition, texts, with_cluster, with_nodes, with_paused_time};
+use troupe_test_engines::{
+    Cluster, partition, texts, until, with_cluster, with_nodes, with_paused_time,
+};
 use troupe_transport::PeerService;
 
 #[test]
@@ -193,6 +198,40 @@ fn of_merges_that_share_a_message_those_of_shards_that_are_elsewhere_are_refused
         let decoded = MergeAnswer::decode_all(&answer, names.len());
         assert_eq!(decoded.map(|(_, answers)| answers), Ok(expected));
     });
+}
+
+/// Node 1 takes over the only copy from node 0. The slow one is the coordinator, or the new replica.
+#[test]
+fn a_write_waits_for_a_node_that_learns_of_a_layout_version_late() {
+    for (quick, slow) in [(1, 0), (0, 1)] {
+        with_nodes(1, 2, async |mut cluster| {
+            let swapped = [(0, 1), (1, 0)].map(|(from, to): (usize, usize)| {
+                let role = &cluster.layout.version().roles[&cluster.nodes[from].id];
+                (cluster.nodes[to].id, StagedRole::Assign(role.clone()))
+            });
+            let stage = Command::StageLayout {
+                roles: swapped.into(),
+                parameters: None,
+            };
+            let control = cluster.nodes[quick].control.clone();
+            assert_eq!(control.change(stage).await, Ok(()));
+
+            cluster.nodes[slow]
+                .disk
+                .set_flush(Duration::from_millis(300));
+            let write = async {
+                let version = |at: usize| cluster.nodes[at].replicas.layout().version().number;
+                until(|| version(quick) == 2).await;
+                assert_eq!(version(slow), 1);
+                cluster.layout = cluster.nodes[quick].replicas.layout();
+                cluster.write(quick, "key", Context::empty(), "value").await
+            };
+            let apply = control.change(Command::ApplyLayout { version: 2 });
+            let (applied, written) = tokio::join!(apply, write);
+            assert_eq!((applied.err(), written.err()), (None, None));
+            assert_eq!(cluster.held(1, "key"), ["value"]);
+        });
+    }
 }
 
 /// The end of a round of anti-entropy that has brought everything that `clock` covers.

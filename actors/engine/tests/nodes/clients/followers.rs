@@ -86,12 +86,19 @@ impl<P: Clone + Send> Device<P> {
 
         let feed = open(self.position.clone());
         let stay = async {
-            // Starting over takes about ten round trips, and the nodes may be distant.
-            sleep(2 * LAG_MAX).await;
             run.pause(3000).await;
-            let due = run.oracles.items.borrow().now(run);
-            sleep(LAG_MAX).await;
-            due
+            loop {
+                let was_moving = run.is_moving.get();
+                // Starting over takes about ten round trips, and the nodes may be distant.
+                sleep(2 * LAG_MAX).await;
+                let due = run.oracles.items.borrow().now(run);
+                sleep(LAG_MAX).await;
+
+                // A watch also starts over when the shards have moved.
+                if !was_moving && !run.is_moving.get() {
+                    return due;
+                }
+            }
         };
         let due = tokio::select! {
             biased;

@@ -370,15 +370,23 @@ pub(super) async fn poll(client: &Client) -> Served {
 async fn keep_polling(client: &Client, key: Key, copy: &mut Item<'static>) -> Served {
     let engine = &client.engine;
     let watched = Watched::Item(item_key(key));
-    let layouts = engine.control.layout_changes();
-    let mut subscription = engine
-        .replicas
-        .subscribe_at_read_set(layouts, &watched)
-        .await?;
     loop {
-        let (item, readers) = read(client, key).await?;
-        *copy = item;
-        if let Event::Lost = subscription.next_event(&watched, &readers).await {
+        let reads_by = engine.replicas.layout().reads_by();
+        let layouts = engine.control.layout_changes();
+        let mut subscription = engine
+            .replicas
+            .subscribe_at_read_set(layouts, &watched)
+            .await?;
+        loop {
+            let (item, readers) = read(client, key).await?;
+            *copy = item;
+            if subscription.next_event(&watched, &readers).await == Event::Lost {
+                break;
+            }
+        }
+
+        // A poll follows the reads to a new layout version.
+        if engine.replicas.layout().reads_by() == reads_by {
             return Err("the subscription has ended".into());
         }
     }

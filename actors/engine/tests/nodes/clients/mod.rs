@@ -188,6 +188,9 @@ impl Client {
         if let Some(left_ms) = run.next_event_ms.get().checked_sub(run.now_ms()) {
             pause_ms = pause_ms.min(left_ms.saturating_sub(RUSH_MS) + run.draw(RUSH_MS));
         }
+        if run.is_moving.get() {
+            pause_ms = run.draw(RUSH_MS);
+        }
         sleep(Duration::from_millis(1 + pause_ms)).await;
     }
 
