@@ -10,6 +10,7 @@ import json
 import multiprocessing
 import os
 import signal
+import ssl
 import subprocess
 import sys
 import threading
@@ -811,6 +812,18 @@ async def concurrent():
 asyncio.run(concurrent()) if sys.argv[2] == "True" else blocking()
 """
 
+# As in process 1 of a container, the signal that the client raises again has no effect.
+SURVIVED_SIGTERM = """
+import os, signal, threading, time
+def terminate():
+    while signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        time.sleep(0.05)
+    time.sleep(0.1)
+    os.kill(os.getpid(), signal.SIGTERM)
+signal.raise_signal = lambda _: None
+threading.Thread(target=terminate, daemon=True).start()
+"""
+
 
 class WaitingBehaviours(Behaviours):
     """These take seconds, so they run only before the kill."""
@@ -907,6 +920,58 @@ class WaitingBehaviours(Behaviours):
             self.assertEqual((worker.communicate(b"\n")[0], worker.returncode), (b"", -signal.SIGTERM))
         self.assertEqual((self.make(k2v.Queue).take()[0].text(), len(list(self.items.keys()))), ("second", 1))
 
+    def test_sigterm_ends_the_loop_of_an_idle_worker_that_survives_it(self) -> None:
+        program = f"{SURVIVED_SIGTERM}{WORKER}print('ended')"
+        command = [sys.executable, "-c", program, self.key, str(self.is_asyncio)]
+        self.assertEqual(subprocess.check_output(command, timeout=180), b"ended\n")
+
+    def test_lost_lease_is_reported(self) -> None:
+        def report(error: k2v.K2VError) -> None:
+            if isinstance(error, k2v.LeaseLost):
+                losses.append(str(error))
+
+        losses: list[str] = []
+        endpoint = control("/endpoint/pass,full+")
+        stalled = self.open([endpoint])[self.key]
+        other = self.make(k2v.Queue, lease=600, on_interruption=report)
+        other.put("v")
+
+        for job in self.make(k2v.Queue, partition=stalled, lease=0.25, on_interruption=report):
+            # The client counts the lease from the answer, which may have been late.
+            time.sleep(0.25)
+            [second] = other.take(wait=60)
+            control(f"/script/{endpoint.rpartition(':')[2]}/pass")
+            while not losses:
+                time.sleep(0.02)
+            self.assertEqual((job.ack(), len(losses)), (False, 1))
+            self.assertIn("blocked event loop" if self.is_asyncio else "GIL", losses[0])
+            break
+
+        self.items.transact([Op.requeue(second.sort_key)])
+        [third] = other.take(wait=60)
+        self.assertEqual((second.ack(), len(losses)), (False, 2))
+        self.assertEqual((third.ack(), third.ack(), len(losses)), (True, False, 2))
+
+    def test_wrong_address_is_named(self) -> None:
+        tls = control("/endpoint/tls")
+        mistakes = [
+            ([tls], "not trusted"),
+            ([tls, tls], "not trusted"),
+            ([ENDPOINTS[1].replace("http", "https")], "use http://"),
+            ([control("/endpoint/alert")], "use https://"),
+            ([control("/endpoint/bad-request")], "use https://"),
+        ]
+        for endpoints, advice in mistakes:
+            items = self.open(endpoints, tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))[self.key]
+            with mock.patch("random.random", lambda: 0):
+                self.assertRaisesRegex(k2v.Unavailable, advice, items.set, "a", "1")
+                self.assertRaisesRegex(k2v.Unavailable, advice, items.insert, "a", "1")
+
+        trust = ssl.create_default_context(cafile=control("/certificate"))
+        # The default from Python 3.13 on.
+        trust.verify_flags |= ssl.VERIFY_X509_STRICT
+        self.assertFalse(self.open([tls], tls=trust)[self.key].get("a").exists)
+
     def test_crashing_job_spares_its_batch(self) -> None:
         for max_attempts in (1, 2):
             dead = self.kv[f"{self.key}/{max_attempts}"]
@@ -990,6 +1055,49 @@ class Phase1Blocking(WaitingBehaviours):
 
 class Phase1Asyncio(WaitingBehaviours):
     is_asyncio = True
+
+    def test_burst_of_calls_waits_in_line(self) -> None:
+        port = (endpoint := control("/endpoint/gate+")).rpartition(":")[2]
+        self.make(k2v.Queue).put("v")
+
+        def writes() -> int:
+            return int(control(f"/writes/{port}"))
+
+        async def burst() -> None:
+            async with AsyncBucket(self.kv.name, endpoint, lambda: KEY, timeout=600) as kv:
+                items = kv[self.key]
+                [job] = await k2v.AsyncQueue(items).take(wait=60)
+                token = (await items.get("gated0")).token
+                before = writes()
+
+                # The calls then pause for new credentials, and must return to the line.
+                kv._caller.credentials.forget()
+                polls = asyncio.gather(*(items.poll("gated0", token) for _ in range(100)))
+                inserts = asyncio.gather(*(items.insert(f"gated{n}", "") for n in range(120)))
+                while writes() < before + 100:
+                    await asyncio.sleep(0.02)
+                with self.assertRaises(TimeoutError):
+                    await asyncio.wait_for(items.get("a"), 0.1)
+                self.assertEqual(writes(), before + 100)
+                self.assertTrue(await job.extend())
+
+                control(f"/script/{port}/pass")
+                await asyncio.gather(polls, inserts)
+
+        asyncio.run(burst())
+
+    @mock.patch.multiple("troupe_k2v._limits", CALLS_MAX=1, POLL_REQUEST_MAX=600)
+    def test_waiter_for_a_lock_holds_no_place_in_line(self) -> None:
+        async def read_beside_a_waiter() -> None:
+            async with AsyncBucket(self.kv.name, ENDPOINTS[1], KEY) as kv, asyncio.timeout(180):
+                lock = k2v.AsyncLock(kv[self.key], "lock", lease=600)
+                async with lock.hold():
+                    waiter = asyncio.create_task(lock.acquire())
+                    await asyncio.sleep(0)
+                    await kv[self.key].get("a")
+                self.assertTrue(await waiter)
+
+        asyncio.run(read_beside_a_waiter())
 
 
 class Phase2Kill(ClusterTest):

@@ -4,9 +4,12 @@
     POST /script/PORT/SCRIPT       gives the endpoint with this port another script
     POST /writes/PORT              answers with the number of writes that have arrived there
     POST /cut/PORT                 breaks the event streams that are open there
+    POST /certificate              answers with the path of the certificate that docs/how-to/tls.md makes
 
 A script such as `lose,pass,deny+` has a fault for each write in turn. With `+` the last one stays, and otherwise later
 writes pass. After `all:`, reads meet the faults too. The script `dead` refuses connections, and `silent` is `all:freeze`.
+The endpoint `tls` is an `https` one with that certificate. `alert` and `bad-request` answer the first bytes of a
+connection and reset it, as other servers' TLS ports do with plain HTTP.
 
     pass          none
     freeze        holds this request and all later ones, like a stopped process; a client that stays gets 403 in the end
@@ -25,6 +28,7 @@ The node gets the request in the others:
     lose          closes the connection instead of answering
     bad-gateway   answers 502
     garble        answers 200 with HTML
+    gate          holds a request whose body has the word "gated", until the endpoint gets another script
     far           adds 100 ms
     thin          passes the request's body and the answer's at 256 kbit/s
     repeat        sends the request twice, and passes the second answer on
@@ -38,14 +42,20 @@ The node gets the request in the others:
 import gzip
 import http.client
 import json
+import re
 import secrets
 import socket
+import ssl
 import struct
+import subprocess
 import sys
+import tempfile
 import threading
 import time
 from contextlib import closing, suppress
+from functools import cache
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 LINE_BYTES_MAX = 2048
@@ -69,7 +79,8 @@ REFUSALS = {
     "missing": (404, PAGE, b"<h1>Not Found</h1>"),
     "blocked": (403, PAGE, b"<h1>Forbidden</h1>"),
 }
-OTHER_FAULTS = "pass reset skew lose bad-gateway garble far thin repeat trace limit compress plain misdate".split()
+RAW_ANSWERS = {"alert": b"\x15\x03\x03\x00\x02\x02\x32", "bad-request": b"HTTP/1.0 400 Bad Request\r\n\r\nNo.\n"}
+OTHER_FAULTS = "pass reset skew lose bad-gateway garble gate far thin repeat trace limit compress plain misdate".split()
 
 
 class Script:
@@ -77,6 +88,7 @@ class Script:
         text = "all:freeze" if text == "silent" else text
         self.covers_reads, self.lasts = text.startswith("all:"), text.endswith("+")
         self.faults = text.removeprefix("all:").removesuffix("+").split(",")
+        self.replaced = threading.Event()
         assert set(self.faults) <= {*REFUSALS, *OTHER_FAULTS}, text
 
     def next_fault(self, is_write: bool) -> str:
@@ -115,13 +127,29 @@ class Handler(BaseHTTPRequestHandler):
 
     def handle(self) -> None:
         # Suites cancel calls and end watches.
-        with suppress(ConnectionError):
+        with suppress(ConnectionError, ssl.SSLError):
             super().handle()
+
+
+class RawAnswer(Handler):
+    def handle(self) -> None:
+        with suppress(ConnectionError):
+            # Until the client is silent: a reset that interrupts its upload could hide the answer.
+            self.connection.recv(1)
+            self.connection.settimeout(0.05)
+            with suppress(TimeoutError):
+                while self.connection.recv(1 << 16):
+                    pass
+            self.wfile.write(self.server.answer)
+        self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.connection.close()
 
 
 class FaultyProxy(Handler):
     def relay(self) -> None:
         body, fault = self.body(), self.fault()
+        while fault == "gate" and b"gated" in body and "gate" in (script := self.server.script).faults:
+            script.replaced.wait()
         time.sleep({"freeze": FREEZE_SECONDS, "far": 0.1, "thin": len(body) / THIN_BYTES_PER_SECOND}.get(fault, 0))
         if fault == "reset":
             self.close_connection = True
@@ -213,6 +241,7 @@ class Control(Handler):
     """`node` of its server is the node of the endpoints that name none."""
 
     endpoints: dict[int, "Server | socket.socket"] = {}
+    certificate_lock = threading.Lock()
 
     def do_POST(self) -> None:
         action, *arguments = urlsplit(self.path).path[1:].split("/")
@@ -223,6 +252,11 @@ class Control(Handler):
             endpoint = socket.socket()
             endpoint.bind(("127.0.0.1", 0))
             port = endpoint.getsockname()[1]
+        elif script in RAW_ANSWERS:
+            endpoint = serve(RawAnswer, answer=RAW_ANSWERS[script])
+            port = endpoint.server_port
+        elif script == "tls":
+            return self.with_tls(self.endpoint("pass"))
         else:
             node = urlsplit(self.path).query or self.server.node
             endpoint = serve(FaultyProxy, node=node, script=Script(script), lock=threading.Lock(), writes=0, streams=[])
@@ -230,8 +264,22 @@ class Control(Handler):
         self.endpoints[port] = endpoint
         return f"http://127.0.0.1:{port}"
 
+    def with_tls(self, url: str) -> str:
+        certificate = Path(self.certificate())
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(certificate, certificate.with_name("privkey.pem"))
+        self.endpoints[urlsplit(url).port].tls = tls
+        return url.replace("http", "https")
+
+    def certificate(self) -> str:
+        with self.certificate_lock:
+            return f"{certificate_folder().name}/fullchain.pem"
+
     def script(self, port: str, script: str) -> None:
-        self.endpoints[int(port)].script = Script(script)
+        endpoint = self.endpoints[int(port)]
+        previous = endpoint.script
+        endpoint.script = Script(script)
+        previous.replaced.set()
 
     def writes(self, port: str) -> str:
         return str(self.endpoints[int(port)].writes)
@@ -245,6 +293,22 @@ class Control(Handler):
 class Server(ThreadingHTTPServer):
     # A suite may open a hundred watches at once.
     request_queue_size = 512
+    tls: ssl.SSLContext | None = None
+
+    def get_request(self) -> tuple:
+        connection, address = super().get_request()
+        if self.tls:
+            connection = self.tls.wrap_socket(connection, server_side=True, do_handshake_on_connect=False)
+        return connection, address
+
+
+@cache
+def certificate_folder() -> tempfile.TemporaryDirectory:
+    page = (Path(__file__).parents[3] / "docs/how-to/tls.md").read_text("utf-8")
+    command = re.search(r"```sh\n(openssl req .*?)```", page, re.DOTALL)[1]
+    folder = tempfile.TemporaryDirectory()
+    subprocess.run(command, shell=True, cwd=folder.name, check=True, capture_output=True)
+    return folder
 
 
 def serve(handler: type[Handler], **state) -> Server:

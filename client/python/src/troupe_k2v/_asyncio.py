@@ -19,6 +19,7 @@ from ._effects import (
     Connect,
     Effect,
     Emit,
+    Line,
     Pause,
     Receive,
     Resolve,
@@ -35,32 +36,35 @@ P = ParamSpec("P")
 T = TypeVar("T")
 S = TypeVar("S")
 
-_LINES: weakref.WeakKeyDictionary[Caller, tuple[asyncio.AbstractEventLoop, asyncio.Semaphore]] = (
+_LINES: weakref.WeakKeyDictionary[Caller, tuple[asyncio.AbstractEventLoop, dict[Line, asyncio.Semaphore]]] = (
     weakref.WeakKeyDictionary()
 )
 
 
-def _line(caller: Caller) -> asyncio.Semaphore:
-    """What the calls of a bucket wait at. A semaphore serves one event loop, so a bucket gets a new one in the next."""
-    loop, line = asyncio.get_running_loop(), _LINES.get(caller)
-    if not line or line[0] is not loop:
-        line = _LINES[caller] = loop, asyncio.Semaphore(limits.CALLS_MAX)
-    return line[1]
+def _lines(caller: Caller) -> dict[Line, asyncio.Semaphore]:
+    """What the calls of a bucket wait at. A semaphore serves one event loop, so a bucket gets new ones in the next."""
+    loop, entry = asyncio.get_running_loop(), _LINES.get(caller)
+    if not entry or entry[0] is not loop:
+        entry = _LINES[caller] = loop, {line: asyncio.Semaphore(limits.CALLS_MAX) for line in Line}
+    return entry[1]
 
 
 async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
     """Performs effects until the operation emits or ends. Returns the `Emit`, or the operation's result."""
-    line, is_admitted = _line(caller), False
+    lines = _lines(caller)
+    admitted: Line | None = None
     try:
         effect = next(operation)
         while not isinstance(effect, Emit):
-            if isinstance(effect, Pause) and is_admitted:
-                is_admitted = False
-                line.release()
+            wanted: Line | None = effect.line if isinstance(effect, Admit) else admitted
+            if admitted and (isinstance(effect, Pause) or wanted is not admitted):
+                lines[admitted].release()
+                admitted = None
             try:
-                if isinstance(effect, Admit) and not is_admitted:
+                if isinstance(effect, Admit) and wanted and not admitted:
                     async with asyncio.timeout(effect.timeout):
-                        is_admitted = await line.acquire()
+                        await lines[wanted].acquire()
+                        admitted = wanted
                 result = await _perform(caller, effect)
             except OSError as error:
                 effect = operation.throw(error)
@@ -69,8 +73,8 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
     except StopIteration as end:
         return end.value
     finally:
-        if is_admitted:
-            line.release()
+        if admitted:
+            lines[admitted].release()
     return effect
 
 
@@ -254,6 +258,8 @@ class AsyncLock(_lock.BaseLock[AsyncLease]):
 class AsyncJob(_queue.BaseJob):
     """A job that a worker has leased. It returns to the queue unless the worker calls `ack` in time."""
 
+    _stall = "a blocked event loop stops renewals, as does an outage. Move long work to `asyncio.to_thread`"
+
     ack = as_method(_queue.ack)
     retry = as_method(_queue.retry)
     extend = as_method(_queue.extend)
@@ -263,6 +269,7 @@ class AsyncQueue(_queue.BaseQueue[AsyncJob]):
     """Jobs that are each delivered at least once. Iteration takes one at a time, and waits for more without end.
 
     It renews the job in a task until the next is asked for. In the main thread, an unhandled SIGTERM waits for that.
+    Renewals need the event loop, so a job must not block it for most of a lease.
     """
 
     _partition_class, _job_class = AsyncPartition, AsyncJob
@@ -277,14 +284,26 @@ class AsyncQueue(_queue.BaseQueue[AsyncJob]):
                 await asyncio.sleep(_queue.until_renewal(job))
                 await as_method(_queue.renew)(job)
 
-        while not TERMINATION.is_pending:
-            job = await as_method(_queue.BaseQueue[AsyncJob]._next)(self)
-            keeper = asyncio.create_task(keep(job))
-            try:
-                with TERMINATION.deferred():
-                    yield job
-            finally:
-                keeper.cancel()
+        with TERMINATION.handled():
+            while not TERMINATION.is_pending and (job := await self._next_unless_terminated()):
+                keeper = asyncio.create_task(keep(job))
+                try:
+                    with TERMINATION.deferred():
+                        yield job
+                finally:
+                    keeper.cancel()
+
+    async def _next_unless_terminated(self) -> AsyncJob | None:
+        loop = asyncio.get_running_loop()
+        taking = loop.create_task(as_method(_queue.BaseQueue[AsyncJob]._next)(self))
+        try:
+            with TERMINATION.interrupting(lambda: loop.call_soon_threadsafe(taking.cancel)):
+                return await taking
+        except asyncio.CancelledError:
+            worker = asyncio.current_task()
+            if not TERMINATION.is_pending or (worker and worker.cancelling()):
+                raise
+            return None
 
 
 class AsyncRateLimit(_rate_limit.BaseRateLimit):

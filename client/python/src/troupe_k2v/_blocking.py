@@ -13,7 +13,7 @@ from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
 from ._effects import Ask, Connect, Effect, Emit, Pause, Receive, Resolve, Send, Steps, Stream, in_thread
 from ._errors import K2VError
-from ._signals import TERMINATION, reraise_if_from_handler
+from ._signals import TERMINATION, Terminated, reraise_if_from_handler
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -203,6 +203,8 @@ class Lock(_lock.BaseLock[Lease]):
 class Job(_queue.BaseJob):
     """A job that a worker has leased. It returns to the queue unless the worker calls `ack` in time."""
 
+    _stall = "a call that holds the GIL stops renewals, as does an outage. Move such work to another process"
+
     ack = as_method(_queue.ack)
     retry = as_method(_queue.retry)
     extend = as_method(_queue.extend)
@@ -225,14 +227,21 @@ class Queue(_queue.BaseQueue[Job]):
             while not done.wait(_queue.until_renewal(job)):
                 as_method(_queue.renew)(job)
 
-        while not TERMINATION.is_pending:
-            job, done = as_method(_queue.BaseQueue[Job]._next)(self), threading.Event()
-            try:
-                threading.Thread(target=keep, args=(job, done), daemon=True).start()
-                with TERMINATION.deferred():
-                    yield job
-            finally:
-                done.set()
+        def end_wait() -> None:
+            raise Terminated
+
+        with suppress(Terminated), TERMINATION.handled():
+            while not TERMINATION.is_pending:
+                with TERMINATION.interrupting(end_wait):
+                    job = as_method(_queue.BaseQueue[Job]._next)(self)
+
+                done = threading.Event()
+                try:
+                    with TERMINATION.deferred():
+                        threading.Thread(target=keep, args=(job, done), daemon=True).start()
+                        yield job
+                finally:
+                    done.set()
 
 
 class RateLimit(_rate_limit.BaseRateLimit):

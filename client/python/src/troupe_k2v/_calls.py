@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 from . import _arguments as arguments
 from . import _limits as limits
 from ._credentials import CredentialSource, Provider
-from ._effects import Admit, Pause, Progress, Steps, bounded
+from ._effects import Admit, Line, Pause, Progress, Steps, bounded
 from ._errors import (
     Denied,
     FailedCondition,
@@ -31,7 +31,7 @@ from ._errors import (
     SlowDown,
     Unavailable,
 )
-from ._http import Connection, Pool
+from ._http import Connection, Pool, TlsExpected
 from ._signals import reraise_if_from_handler
 from ._signing import Credentials, Signer, canonical_query, percent_encode
 
@@ -71,6 +71,7 @@ class Call:
     """For how many seconds an identified write is repeated, in place of the bucket's setting."""
     is_repeated: bool = True
     """If not, the first failure is final."""
+    line: Line = Line.USUAL
 
     @property
     def upload_time(self) -> int:
@@ -123,6 +124,8 @@ class Endpoint:
         tls = (tls or ssl.create_default_context()) if url.scheme == "https" else None
         self.pool = Pool(name, default_port if port is None else port, tls)
         self.answered_at = float("-inf")
+        self.probe_failure = ""
+        """The message of the last probe that failed."""
 
 
 class Throttle:
@@ -327,9 +330,10 @@ class Caller:
 
     def _repeat(self, call: Call, attempt: Callable[[Endpoint, Call, float, float], Steps[T]]) -> Steps[T]:
         """`attempt` sends one copy of the call. Its two times are those of `_send`."""
-        if not call.waits:
-            # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
-            yield Admit()
+        # A call that waits for a change gives up the place of an earlier one, such as the refused claim of a lock.
+        line = None if call.waits else call.line
+        # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
+        yield Admit(line)
         yield from self._survey()
         attempts, copy = Attempts(call, self._timeout, call.deadline or self._deadline), self._with_new_id(call)
         if call.upload_time:
@@ -340,6 +344,8 @@ class Caller:
             stays = call.upload_time if attempts.failures else 0
             try:
                 credentials = yield from self.credentials.get(min(self._timeout, attempts.timeout()))
+                # Each pause gives up the place, also one for credentials.
+                yield Admit(line)
                 endpoint = yield from self._endpoint_for(call, attempts)
 
                 # One call may need several corrections, as after the nodes' clocks were set. Each is tried once.
@@ -355,16 +361,12 @@ class Caller:
                         copy = self._with_new_id(call)
             except K2VError as error:
                 if (yield from attempts.throttle.wait_out(error)):
-                    if not call.waits:
-                        yield Admit()
                     continue
                 if is_transient(error):
                     self.avoid(endpoint)
                 attempts.raise_if_final(error, self._knows_cluster)
             if attempts.failures % len(self._endpoints) == 0:
                 yield attempts.pause()
-                if not call.waits:
-                    yield Admit()
 
     def _correct(self, refusal: K2VError, credentials: Credentials, attempts: Attempts) -> bool:
         """Learns from a refusal, and returns whether another copy of the call may be accepted."""
@@ -399,7 +401,7 @@ class Caller:
         timeout = min(limits.SILENCE_MAX * (attempts.failures + 1), limits.CONNECT_TIMEOUT, attempts.timeout())
         answering = yield from self._find_answering(endpoint, timeout)
         if not answering and not is_movable:
-            raise Unavailable(f"neither {endpoint.origin} nor another endpoint answers")
+            raise Unavailable(f"neither {endpoint.origin} nor another endpoint answers: {endpoint.probe_failure}")
         return answering or endpoint
 
     def _is_frozen(self, endpoint: Endpoint, call: Call, not_before: float) -> Steps[bool]:
@@ -442,6 +444,7 @@ class Caller:
                 self._accept(PROBE, (yield from _read(PROBE, connection)), lambda answer: [*json.loads(answer.body)])
                 return True
         except K2VError as error:
+            endpoint.probe_failure = str(error)
             if is_transient(error) and (error.status or error.code == FOREIGN):
                 # Bytes have arrived, but a plain write must not take them for a sign of health.
                 endpoint.answered_at = float("-inf")
@@ -484,13 +487,15 @@ class Caller:
             connection = yield from endpoint.pool.acquire(min(self._timeout, timeout, limits.CONNECT_TIMEOUT))
         except OSError as error:
             reraise_if_from_handler(error)
-            raise Unavailable(f"could not connect to {endpoint.origin}: {error!r}") from error
+            raise _unsent(endpoint, error) from error
         may_move = len(self._endpoints) > 1 and call.safety in MOVABLE and call is not PROBE
         connection.is_frozen = partial(self._is_frozen, endpoint, call, time.monotonic() + stays) if may_move else None
         try:
             yield from connection.request(call.method, target, headers, call.body, timeout)
         except BaseException as error:
             endpoint.pool.release(connection)
+            if isinstance(error, TlsExpected):
+                raise _unsent(endpoint, error) from error
             if isinstance(error, OSError):
                 reraise_if_from_handler(error)
                 raise _lost(call, f"{endpoint.origin} did not answer: {error!r}") from error
@@ -574,8 +579,23 @@ def _read(call: Call, connection: Connection) -> Steps[Answer]:
                 raise in_answer(headers, _lost(call, message, "ResponseTooLarge"))
     except OSError as error:
         reraise_if_from_handler(error)
-        raise in_answer(headers, _lost(call, f"the answer broke off: {error!r}")) from error
+        # A TLS port refuses plain HTTP without reading it all, which resets the connection.
+        if connection.response.status != 400:
+            raise in_answer(headers, _lost(call, f"the answer broke off: {error!r}")) from error
     return Answer(connection.response.status, headers, bytes(body))
+
+
+def _unsent(endpoint: Endpoint, error: OSError) -> Unavailable:
+    """The error of a call that no server has read. It names the likely mistake."""
+    if isinstance(error, TlsExpected):
+        advice = "the port seems to expect TLS, so use https:// or k2vs://"
+    elif isinstance(error, ssl.SSLCertVerificationError):
+        advice = "its certificate is not trusted. Check the host name, and give an authority of your own in `tls`"
+    elif getattr(error, "reason", None) in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+        advice = "the port does not speak TLS, so use http:// or k2v://"
+    else:
+        advice = "check the host and the port, and that the node runs"
+    return Unavailable(f"nothing was sent to {endpoint.origin}: {advice} ({error!r})")
 
 
 def _lost(call: Call, message: str, code: str = "", status: int | None = None) -> K2VError:
@@ -603,6 +623,8 @@ def _classify(call: Call, answer: Answer) -> K2VError:
     except (ValueError, LookupError, TypeError, RecursionError) as error:
         reraise_if_from_handler(error)
         code, message = FOREIGN, f"{status} from something that is no node: check any proxy, and the network's login"
+        if status == 400:
+            message += ". If the port expects TLS, use https:// or k2vs://"
     if status == 429:
         asked = answer.headers.get("retry-after", "")
         seconds = min(max(float(asked) if asked.isdecimal() else 0, limits.RETRY_AFTER_MIN), limits.RETRY_AFTER_MAX)

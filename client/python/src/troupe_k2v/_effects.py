@@ -6,6 +6,7 @@ cancelled closes the generator, which gives up its connection without waiting.
 """
 
 import contextvars
+import enum
 import math
 import threading
 import time
@@ -55,6 +56,7 @@ class Send:
     socket: socket
     data: bytes
     timeout: float
+    is_handshake: bool = False
 
 
 @dataclass(slots=True)
@@ -66,10 +68,22 @@ class Receive:
     is_frozen: "Watchdog | None" = None
 
 
+class Line(enum.Enum):
+    """The calls that share one `CALLS_MAX`."""
+
+    USUAL = enum.auto()
+    LEASES = enum.auto()
+    """Those that renew or end a lease, which could run out behind a burst of other calls."""
+
+
 @dataclass(slots=True)
 class Admit:
-    """Waits until few enough calls are under way. The operation counts as one until it pauses, emits or ends."""
+    """Waits until few enough calls of a line are under way.
 
+    The operation counts as one until it pauses, emits, ends, or names another line or none.
+    """
+
+    line: Line | None
     timeout: float = math.inf
 
 

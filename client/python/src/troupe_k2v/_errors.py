@@ -64,6 +64,13 @@ class OutcomeUnknown(K2VError):
     """The write may or may not be stored, now or a moment later. Read the item to find out."""
 
 
+class LeaseLost(K2VError):
+    """A job's lease ended before the worker was done, so the job may run again.
+
+    It is never raised: the queue's `on_interruption` gets it, once for each delivery.
+    """
+
+
 class LockTimeout(K2VError):
     """Another holder kept the lock for the whole `wait` of `hold`."""
 

@@ -22,6 +22,12 @@ from ._errors import InvalidRequest
 from ._signals import reraise_if_from_handler
 
 ECHO = "x-troupe-echo"
+TLS_ALERT = b"\x15\x03"
+"""The first bytes of one."""
+
+
+class TlsExpected(ConnectionError):
+    """The peer has answered plain HTTP with a TLS alert, so it has not understood the request."""
 
 
 class Pool:
@@ -187,6 +193,9 @@ class Connection:
         if self._process != os.getpid():
             raise ConnectionError("the connection belongs to the process that this one was forked from")
         data = yield Receive(self._socket, self._timeout, self.is_frozen)
+        is_first_plain_answer = not self._tls and not self._used_at
+        if is_first_plain_answer and data.startswith(TLS_ALERT):
+            raise TlsExpected("the answer is a TLS alert")
         self._used_at = time.monotonic()
         if not data:
             self.response.feed_end()
@@ -266,7 +275,7 @@ class Tls:
         while True:
             with suppress(ssl.SSLWantReadError):
                 return self._session.do_handshake()
-            yield Send(tcp, self._outgoing.read(), timeout)
+            yield Send(tcp, self._outgoing.read(), timeout, is_handshake=True)
             if not (data := (yield Receive(tcp, timeout))):
                 raise ConnectionError("the connection was closed during the TLS handshake")
             self._incoming.write(data)

@@ -42,7 +42,7 @@ CREDENTIALS_PAUSE = 0.02
 CALLS_MAX = 100
 """How many calls of an `AsyncBucket` are under way at once. Others wait in line. Watches and polls do not count.
 
-It is also how many idle connections are kept for each endpoint.
+Calls on held leases have a line of their own. It is also how many idle connections are kept for each endpoint.
 """
 
 IDLE_MAX = 4.0

@@ -11,7 +11,7 @@ from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
 from ._calls import Reporter, backoff
-from ._effects import Steps
+from ._effects import Line, Steps
 from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, Unavailable
 from ._partition import BasePartition, poll, transact
 from ._transaction import Op, Result, send
@@ -148,8 +148,9 @@ def leave(self: BaseLease) -> Steps[LockLost | None]:
 
 def _if_holder(self: BaseLease, op: Op) -> Steps[Result | None]:
     """The lease is the deadline: a silent node must not use it up, and an answer after it is of no use."""
+    deadline = min(self._seconds, limits.DEADLINE)
     try:
-        [result] = yield from send(self._caller, self._partition_key, [op], min(self._seconds, limits.DEADLINE))
+        [result] = yield from send(self._caller, self._partition_key, [op], deadline, Line.LEASES)
     except PreconditionFailed:
         return None
     return result

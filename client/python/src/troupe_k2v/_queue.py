@@ -16,11 +16,11 @@ from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
 from ._calls import Reporter
-from ._effects import Pause, Steps
-from ._errors import InvalidRequest, K2VError, OutcomeUnknown, PreconditionFailed, Unavailable
+from ._effects import Line, Pause, Steps
+from ._errors import InvalidRequest, K2VError, LeaseLost, OutcomeUnknown, PreconditionFailed, Unavailable
 from ._items import Value
 from ._partition import BasePartition, delete, key_pager, take_until, transact
-from ._transaction import Op, _op
+from ._transaction import Op, Result, _op, send
 
 HEX_U64 = r"\+?0*[0-9a-fA-F]{1,16}"
 JOB_KEY = re.compile(rf"~job/([+0-9][0-9]{{12}})/{HEX_U64}(?:-{HEX_U64})?/\+?([0-9]+)(L?)/(.+)", re.DOTALL)
@@ -41,6 +41,9 @@ class QueueStats:
 class BaseJob:
     """What the blocking and the asynchronous job share."""
 
+    _stall: str
+    """What can keep an iterated job from being renewed, and the remedy."""
+
     def __init__(self, queue: "BaseQueue[Any]", entry: Mapping[str, Any]) -> None:
         self.value = base64.b64decode(entry["v"][0], validate=True)
         self.name: str = entry["name"]
@@ -54,6 +57,9 @@ class BaseJob:
         self._caller = self._partition._caller
         self._is_iterated = False
         self._renew_at = time.monotonic() + queue._lease / 3
+        self._late_at = time.monotonic() + queue._lease * 2 / 3
+        self._is_over = False
+        """Whether the worker has settled the job, or has been told that it is lost."""
         self._turn = threading.Lock()
 
     def text(self) -> str:
@@ -88,7 +94,7 @@ class BaseQueue(Generic[J]):
     ) -> None:
         """A job that was delivered `max_attempts` times moves to the queue in `dead_letter`. No request is made.
 
-        Errors that a wait or an iterated job outlasts go to `on_interruption`, or else to the log.
+        Errors that a wait or an iterated job outlasts, and `LeaseLost`, go to `on_interruption`, or else to the log.
         """
         self._reporter = Reporter(on_interruption)
         self._partition = arguments.check("partition", partition, self._partition_class)
@@ -151,7 +157,11 @@ def put(self: BaseQueue[Any], value: Value, *, delay: Duration = 0) -> Steps[Non
 
 def ack(self: BaseJob) -> Steps[bool]:
     """Deletes the job. Returns false if another worker has taken it, or if an iterated job meets an outage."""
-    return _settle(self, lambda: delete(self._partition, self.sort_key))
+
+    def remove() -> Steps[bool | None]:
+        return (yield from _apply(self, Op.delete(self.sort_key))).existed
+
+    return _settle(self, remove)
 
 
 def retry(self: BaseJob, delay: Duration = 0) -> Steps[bool]:
@@ -175,7 +185,7 @@ def retry(self: BaseJob, delay: Duration = 0) -> Steps[bool]:
 def extend(self: BaseJob, lease: Duration | Omitted = OMITTED) -> Steps[bool]:
     """Keeps the job for `lease` from now on, by default for the queue's. Returns false if another worker has it."""
     seconds = self._queue._lease if lease is OMITTED else arguments.delay("lease", lease)
-    return _in_turn(self, lambda: _extend(self, seconds))
+    return _in_turn(self, lambda: _reporting_loss(self, _extend(self, seconds)))
 
 
 def until_renewal(self: BaseJob) -> float:
@@ -184,22 +194,51 @@ def until_renewal(self: BaseJob) -> float:
 
 def renew(self: BaseJob) -> Steps[None]:
     """Extends the lease if a third of it has passed."""
+
+    def attempt() -> Steps[None]:
+        is_held = yield from _extend(self, self._queue._lease)
+        # A job that is gone early in its lease was acknowledged by the worker's own transaction.
+        if not is_held and time.monotonic() > self._late_at:
+            _report_loss(self)
+
     try:
         if until_renewal(self) <= 0:
-            yield from extend(self)
+            yield from _in_turn(self, attempt)
     except K2VError as error:
         self._renew_at = time.monotonic() + self._queue._lease / 10
         self._queue._reporter.report(error)
 
 
 def _settle(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:
+    def attempt() -> Steps[object]:
+        try:
+            return (yield from _reporting_loss(self, steps()))
+        finally:
+            self._is_over = True
+
     try:
-        return (yield from _in_turn(self, steps))
+        return (yield from _in_turn(self, attempt))
     except (Unavailable, OutcomeUnknown) as error:
         if not self._is_iterated:
             raise
         self._queue._reporter.report(error)
         return False
+
+
+def _reporting_loss(self: BaseJob, steps: Steps[object]) -> Steps[object]:
+    if not (was_held := (yield from steps)):
+        _report_loss(self)
+    return was_held
+
+
+def _report_loss(self: BaseJob) -> None:
+    if self._is_over:
+        return
+    self._is_over = True
+
+    advice = self._stall if self._is_iterated else "call `extend` in time"
+    message = f"job {self.name!r} has lost its lease, and may run again: {advice}, or choose a longer lease"
+    self._queue._reporter.report(LeaseLost(message))
 
 
 def _in_turn(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:
@@ -213,11 +252,16 @@ def _in_turn(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:
 
 
 def _extend(self: BaseJob, seconds: float) -> Steps[bool]:
-    renew_at = time.monotonic() + seconds / 3
+    asked_at = time.monotonic()
     sort_key = yield from _requeue(self, _op(self.sort_key, {"requeue": True, "lease": seconds}))
-    self.sort_key = sort_key or self.sort_key
-    self._renew_at = renew_at if sort_key else math.inf
-    return bool(sort_key)
+    if not sort_key:
+        self._renew_at = math.inf
+        return False
+
+    self.sort_key = sort_key
+    self._renew_at = asked_at + seconds / 3
+    self._late_at = asked_at + seconds * 2 / 3
+    return True
 
 
 def _move(job: BaseJob, target: BasePartition) -> Steps[None]:
@@ -228,10 +272,14 @@ def _move(job: BaseJob, target: BasePartition) -> Steps[None]:
 
 def _requeue(self: BaseJob, op: Op) -> Steps[str | None]:
     try:
-        [result] = yield from transact(self._partition, [op])
+        return (yield from _apply(self, op)).sort_key
     except PreconditionFailed:
         return None
-    return result.sort_key
+
+
+def _apply(self: BaseJob, op: Op) -> Steps[Result]:
+    [result] = yield from send(self._caller, self._partition.key, [op], line=Line.LEASES)
+    return result
 
 
 def _count(partition: BasePartition) -> Steps[tuple[Counter[str], float]]:

@@ -5,7 +5,7 @@ import os
 import signal
 import threading
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 
@@ -25,31 +25,66 @@ def reraise_if_from_handler(error: BaseException) -> None:
             raise error
 
 
+class Terminated(BaseException):
+    """Ends a blocking wait for a job, from within the handler of SIGTERM."""
+
+
 class Termination:
     """Defers SIGTERM until the jobs of the main thread have ended, unless the program handles that signal itself.
 
-    A second one ends the process at once.
+    Idle workers stop at once, and a second signal is not deferred. Process 1 of a container survives the signal, and
+    goes on after its loops.
     """
 
-    is_pending = False
-    _jobs = 0
-    _process = 0
+    def __init__(self) -> None:
+        self.is_pending = False
+        self._workers = 0
+        self._jobs = 0
+        self._process = 0
+        self._interrupts: list[Callable[[], object]] = []
 
     @contextmanager
-    def deferred(self) -> Iterator[None]:
-        if threading.current_thread() is not threading.main_thread():
+    def handled(self) -> Iterator[None]:
+        """Spans a worker's whole loop, because process 1 gets no signal while it has no handler."""
+        if not _is_main_thread():
             yield
             return
         if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not self.is_pending:
             self._process = os.getpid()
             signal.signal(signal.SIGTERM, self._on_signal)
+        self._workers += 1
+        try:
+            yield
+        finally:
+            self._workers -= 1
+            if not self._workers and signal.getsignal(signal.SIGTERM) == self._on_signal:
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+    @contextmanager
+    def interrupting(self, interrupt: Callable[[], object]) -> Iterator[None]:
+        """Spans the wait for a job, which `interrupt` ends."""
+        if not _is_main_thread():
+            yield
+            return
+        self._interrupts.append(interrupt)
+        try:
+            if self.is_pending:
+                interrupt()
+            yield
+        finally:
+            self._interrupts.remove(interrupt)
+
+    @contextmanager
+    def deferred(self) -> Iterator[None]:
+        """Spans a job."""
+        if not _is_main_thread():
+            yield
+            return
         self._jobs += 1
         try:
             yield
         finally:
             self._jobs -= 1
-            if not self._jobs and signal.getsignal(signal.SIGTERM) == self._on_signal:
-                signal.signal(signal.SIGTERM, signal.SIG_DFL)
             if not self._jobs and self.is_pending:
                 signal.raise_signal(signal.SIGTERM)
 
@@ -59,6 +94,12 @@ class Termination:
         # A forked child inherits the handler, but has no job.
         if self._process != os.getpid() or not self._jobs:
             signal.raise_signal(signal.SIGTERM)
+        for interrupt in self._interrupts:
+            interrupt()
+
+
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
 
 
 TERMINATION = Termination()

@@ -12,7 +12,7 @@ from . import _limits as limits
 from . import _wire as wire
 from ._arguments import OMITTED, Duration, ExpiresAt, ExpiresIn, Omitted
 from ._calls import Answer, Call, Caller, Safety
-from ._effects import Steps
+from ._effects import Line, Steps
 from ._errors import InvalidRequest
 from ._items import Content, Value, Version, encode_value
 
@@ -141,7 +141,9 @@ class Result(Version):
         return self._before
 
 
-def send(caller: Caller, partition_key: str, ops: Iterable[Op], deadline: float | None = None) -> Steps[list[Result]]:
+def send(
+    caller: Caller, partition_key: str, ops: Iterable[Op], deadline: float | None = None, line: Line = Line.USUAL
+) -> Steps[list[Result]]:
     def parse(answer: Answer) -> list[Result]:
         entries = json.loads(answer.body)["results"]
         return [_result(partition_key, op, entry) for op, entry in zip(fields, entries, strict=True)]
@@ -152,7 +154,8 @@ def send(caller: Caller, partition_key: str, ops: Iterable[Op], deadline: float 
     if len(fields) > limits.OPERATIONS_MAX:
         raise InvalidRequest(f"one step takes at most {limits.OPERATIONS_MAX} items, not {len(fields)}: split them")
     safety = Safety.READ if all(op.keys() <= {"sk", "if", "get"} for op in fields) else Safety.IDENTIFIED_WRITE
-    call = Call("POST", safety, partition_key, {"transact": ""}, body=wire.body({"ops": fields}), deadline=deadline)
+    body = wire.body({"ops": fields})
+    call = Call("POST", safety, partition_key, {"transact": ""}, body=body, deadline=deadline, line=line)
     return (yield from caller.call(call, parse))
 
 

@@ -36,21 +36,23 @@ class _BoundedCaller:
     def call(self, call: Call, parse: Callable[[Answer], T]) -> Steps[T]:
         ends_at = time.monotonic() + self._deadline
         was_sent = sent_since_pause = False
+        cause: Exception | None = None
 
         def allows(effect: Effect) -> bool:
-            nonlocal was_sent, sent_since_pause
+            nonlocal was_sent, sent_since_pause, cause
             # A call pauses when it has tried every node.
             if isinstance(effect, Pause):
+                cause = effect.cause
                 if not sent_since_pause or time.monotonic() + effect.seconds > ends_at:
                     return False
                 sent_since_pause = False
-            elif isinstance(effect, Send):
+            elif isinstance(effect, Send) and not effect.is_handshake:
                 was_sent = sent_since_pause = True
             return True
 
         def overdue(why: str) -> Exception:
             if not was_sent:
-                return Unavailable("no node accepts connections")
+                return Unavailable(f"no node accepts connections: {cause or why}")
             kind = Unavailable if call.safety is Safety.READ else OutcomeUnknown
             return kind(f"no node served the call within {self._deadline:g} s: {why}")
 
