@@ -493,8 +493,8 @@ export interface Partition {
 export interface LeaseOptions {
   lease?: number
   /**
-   * Called with each error that a wait or a job of `jobs` outlasts. By default it is
-   * `console.warn`.
+   * Called with each error that a wait or a job of `jobs` outlasts, and with `LeaseLost`. By
+   * default it is `console.warn`.
    */
   onInterruption?: (error: K2VError) => void
 }
@@ -572,7 +572,8 @@ export class Queue {
   /**
    * Leases one job after the other, renews it until the next is asked for, and acknowledges none.
    * In an outage the loop waits, and `ack` and `retry` return false. `signal` ends the loop, and an
-   * unhandled SIGTERM the process, after the running job.
+   * unhandled SIGTERM the process, after the running job. In process 1 of a container, SIGTERM ends
+   * only the loop. Renewals need the event loop, so a job must not block it for most of a lease.
    */
   jobs(options?: CallOptions): AsyncGenerator<Job, void>
   /**
@@ -691,6 +692,14 @@ export class OutcomeUnknown extends K2VError {
 /** An item has several live values where one was asked for. Look at `values`, or call `resolve`. */
 export class Conflict extends K2VError {
   readonly name: 'Conflict'
+}
+
+/**
+ * A job's lease ended before the worker was done, so the job may run again. It is never thrown: the
+ * queue's `onInterruption` gets it, once for each delivery.
+ */
+export class LeaseLost extends K2VError {
+  readonly name: 'LeaseLost'
 }
 
 /** Another holder kept the lock for the whole `wait`. */

@@ -9,6 +9,7 @@ export {
   Denied,
   InvalidRequest,
   K2VError,
+  LeaseLost,
   LockLost,
   LockTimeout,
   OutcomeUnknown,

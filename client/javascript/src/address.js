@@ -54,7 +54,7 @@ export function parseEndpoint(text) {
   try {
     const { protocol, origin, host, href } = new URL(text)
     if (/^https?:$/.test(protocol) && href === `${origin}/`) {
-      return { protocol, origin, host, answeredAt: -Infinity }
+      return { protocol, origin, host, answeredAt: -Infinity, hasAnswered: false }
     }
   } catch {
     // Refused below.

@@ -65,7 +65,9 @@ export class Attempts {
   fail(error, isCorrected, knowsCluster) {
     const { safety, isSentOnce } = this.#call
     this.count++
-    if (error instanceof OutcomeUnknown) this.unknown = error
+    // An attempt that the deadline cuts short says less than the failure before it.
+    const isCutShort = this.#end - performance.now() < ATTEMPT_TIME.shortestMs
+    if (error instanceof OutcomeUnknown && !(this.unknown && isCutShort)) this.unknown = error
     if (safety === IDENTIFIED_WRITE) {
       if (RECORDED_REFUSALS.includes(error.code)) throw error
       const wasTurnedAway = error.code === FOREIGN && error.status < 500
@@ -78,7 +80,10 @@ export class Attempts {
       (isCorrected && ++this.#corrections < ATTEMPTS_MAX)
     const awaitsCluster = safety === IDENTIFIED_WRITE && knowsCluster &&
       error.code !== 'TooManyWaits'
-    const isSpent = this.count >= ATTEMPTS_MAX && !this.#isPending && !awaitsCluster
+    // Node.js takes 10 s to give up a connection. Five times that is too long for a wrong address.
+    const isUnreachable = !knowsCluster && error.cause?.cause?.code === 'UND_ERR_CONNECT_TIMEOUT'
+    const hasAttempts = this.count < ATTEMPTS_MAX && !isUnreachable
+    const isSpent = !hasAttempts && !this.#isPending && !awaitsCluster
     // A later refusal does not undo an attempt that may have been applied.
     if (!isCurable || isSpent || (this.unknown && safety === SINGLE_WRITE)) {
       throw this.unknown ?? error

@@ -104,6 +104,7 @@ export function parsing(call, parse) {
 export function refusal(call, { status, headers, text }) {
   let code = FOREIGN
   let message = `${status} from something that is no node: check any proxy, and the network's login`
+  if (status === 400) message += '. If the port expects TLS, use https:// or k2vs://'
   let failed = []
   let serverTime, region
   try {

@@ -29,6 +29,7 @@ import {
   TIMEOUT_SECONDS,
   WATCH_SILENCE_MAX_MS,
 } from './limits.js'
+import { Line } from './line.js'
 import { lastErrors, prolongers } from './outage.js'
 import { canonicalQuery, sha256, Signer } from './signer.js'
 import { backoff, pause, within } from './time.js'
@@ -51,6 +52,9 @@ export class Caller {
   #clockOffsetMs = 0
   /** Once a node has answered, a refused connection is an outage, and not a wrong address. */
   #knowsCluster = false
+  #line = new Line()
+  /** For calls that renew or end a lease, which could run out behind a burst of other calls. */
+  #leaseLine = new Line()
   #surveyedAt
   #surveyPauseMs = SILENCE_MAX_MS
 
@@ -72,7 +76,7 @@ export class Caller {
 
   /** Makes a call, and parses its successful answer. */
   call(call, parse) {
-    return this.#repeat(
+    return this.#inLine(
       call,
       (endpoint, request, timeoutMs) => this.#attempt(endpoint, request, timeoutMs, parse),
     )
@@ -80,7 +84,7 @@ export class Caller {
 
   /** Makes a call, and returns its `Exchange` with the body unread. */
   openStream(call) {
-    return this.#repeat(call, async (endpoint, request) => {
+    return this.#inLine(call, async (endpoint, request) => {
       const exchange = await this.#send(endpoint, request, WATCH_SILENCE_MAX_MS)
       const { ok, headers } = exchange.response
       if (!ok) throw inAnswer(exchange.response, this.#refusal(call, await exchange.answer()))
@@ -157,12 +161,29 @@ export class Caller {
     return `${origin}${path}?${signed}`
   }
 
-  async #repeat(call, attempt) {
+  async #inLine(original, attempt) {
     // Before the first `await`, after which a browser has lost the caller's context.
-    const traceparent = this.#traceparent?.()
+    const call = { ...original, traceparent: this.#traceparent?.() }
+    const line = this.#lineOf(call)
+    await line?.enter(call, { signal: call.signal })
+    try {
+      return await this.#repeat(call, attempt)
+    } finally {
+      line?.leave(call)
+    }
+  }
+
+  /** A call that waits for a change has none, because it would keep the others out. */
+  #lineOf({ waitMs, isOnLease }) {
+    if (waitMs) return undefined
+    return isOnLease ? this.#leaseLine : this.#line
+  }
+
+  async #repeat(call, attempt) {
+    const line = this.#lineOf(call)
+    const reenter = () => line?.enter(call, { signal: call.signal, isRetry: true })
     const newRequest = () => ({
       ...call,
-      traceparent,
       ...call.withId?.(`${this.now().getTime()}-${randomName()}`),
     })
     let request = newRequest()
@@ -186,8 +207,15 @@ export class Caller {
       } catch (error) {
         if (!(error instanceof K2VError) || error === call.signal?.reason) throw error
         if (call.signal) lastErrors.set(call.signal, error)
-        if (await attempts.throttle.waitOut(error, call.signal)) continue
         if (isTransient(error)) this.avoid(endpoint)
+
+        // A call that pauses must not keep the others out.
+        line?.leave(call)
+        if (await attempts.throttle.waitOut(error, call.signal)) {
+          await reenter()
+          attempts.checkDeadline(error)
+          continue
+        }
 
         const isRenewable = ENDED_CREDENTIALS.includes(error.code) && this.dropCredentials()
         const isSkewed = error.serverTime !== undefined
@@ -204,6 +232,7 @@ export class Caller {
         if (attempts.count % this.#endpoints.length === 0) {
           await backoff(attempts.count, pauses, call.signal)
         }
+        await reenter()
         attempts.checkDeadline(error)
       }
     }

@@ -46,6 +46,10 @@ export class Conflict extends K2VError {
   name = 'Conflict'
 }
 
+export class LeaseLost extends K2VError {
+  name = 'LeaseLost'
+}
+
 export class LockTimeout extends K2VError {
   name = 'LockTimeout'
 }

@@ -48,7 +48,11 @@ export class Exchange {
     const reader = this.response.body?.getReader()
     const decoder = new TextDecoder()
     while (reader) {
-      const { done, value } = await this.#await(reader.read())
+      const { done, value } = await this.#await(reader.read()).catch((error) => {
+        // A TLS port refuses plain HTTP without reading it all, which resets the connection.
+        if (this.response.status !== 400 || this.#call.signal?.aborted) throw error
+        return { done: true }
+      })
       if (done) return
       this.#call.onBytes?.()
       yield decoder.decode(value, { stream: true })
@@ -98,15 +102,17 @@ export class Exchange {
     try {
       const result = await promise
       this.endpoint.answeredAt = performance.now()
+      this.endpoint.hasAnswered = true
       return result
     } catch (cause) {
       this.close()
       this.#call.signal?.throwIfAborted()
-      const why = cause.cause?.message || cause.message
-      const message = `${this.endpoint.origin} did not answer: ${why}`
-      throw !this.response && wasNotSent(cause)
-        ? new Unavailable(message, { cause })
-        : lost(this.#call, message, { cause })
+      const { origin } = this.endpoint
+      const why = cause.cause?.reason || cause.cause?.message || cause.message
+      const advice = !this.response && adviceIfUnsent(cause, this.endpoint)
+      throw advice
+        ? new Unavailable(`nothing was sent to ${origin}: ${advice} (${why})`, { cause })
+        : lost(this.#call, `${origin} did not answer: ${why}`, { cause })
     } finally {
       clearTimeout(timer)
       watchdog = clearInterval(watchdog)
@@ -147,11 +153,46 @@ async function reserveSlot(endpoint) {
   throw new Unavailable(message, { code: 'TooManyWaits' })
 }
 
-/** Whether `fetch` failed while it connected. Node.js and Deno reveal that, and browsers do not. */
-function wasNotSent(error) {
-  const causes = error.cause?.errors ?? [error.cause]
+/** The codes of Node.js for a certificate that it refuses. */
+const REFUSED_CERTIFICATE = /CERT(_|$)|^UNABLE_TO_|^INVALID_(CA|PURPOSE)$/
+/** Its codes for a peer that speaks no TLS, and for one that refuses the handshake. */
+const NO_TLS = /^ERR_SSL_(WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG)$/
+const REFUSED_HANDSHAKE =
+  /^ERR_SSL_.*(HANDSHAKE_FAILURE|INTERNAL_ERROR|UNRECOGNIZED_NAME|PROTOCOL|CERTIFICATE_REQUIRED)/
+/** The first bytes of a TLS alert. */
+const TLS_ALERT = '\x15\x03'
+
+const ADVICE = {
+  address: 'check the host and the port, and that the node runs',
+  certificate: 'its certificate is not trusted. Check the host name, and give an authority of ' +
+    `your own in ${globalThis.Deno ? 'DENO_CERT' : 'NODE_EXTRA_CA_CERTS'}`,
+  noTls: 'the port does not speak TLS, so use http:// or k2v://',
+  tls: 'the port seems to expect TLS, so use https:// or k2vs://',
+}
+
+/**
+ * The likely mistake, if `fetch` failed before a server could read the request. Node.js reveals
+ * that in codes, Deno in messages, and browsers not at all.
+ */
+function adviceIfUnsent(error, { protocol, hasAnswered }) {
+  const { code, data, message, errors = [error.cause] } = error.cause ?? {}
+  const text = `${error.message} ${message}`
   const isConnecting = (cause) =>
     ['connect', 'getaddrinfo'].includes(cause?.syscall) || cause?.code === 'UND_ERR_CONNECT_TIMEOUT'
-  return causes.every(isConnecting) ||
-    `${error.message} ${error.cause?.message}`.includes('client error (Connect)')
+
+  if (text.includes('client error (Connect)')) {
+    if (text.includes('invalid peer certificate')) return ADVICE.certificate
+    return text.includes('corrupt message') ? ADVICE.noTls : ADVICE.address
+  }
+  if (errors.every(isConnecting) || /^bad port$|before secure TLS/.test(message)) {
+    return ADVICE.address
+  }
+  if (REFUSED_CERTIFICATE.test(code)) return ADVICE.certificate
+
+  // At an endpoint that has worked, the other errors may come from a damaged answer.
+  if (hasAnswered) return undefined
+  if (NO_TLS.test(code)) return ADVICE.noTls
+  if (REFUSED_HANDSHAKE.test(code)) return ADVICE.address
+  const isAlert = `${data}`.startsWith(TLS_ALERT) || text.includes('invalid HTTP version')
+  return isAlert && protocol === 'http:' ? ADVICE.tls : undefined
 }

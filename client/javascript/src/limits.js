@@ -35,6 +35,11 @@ export const LEASE_SECONDS = 30
  * error is thrown.
  */
 export const ATTEMPTS_MAX = 5
+/**
+ * How many calls of a bucket are under way at once. Others wait in line. Calls on held leases have
+ * a line of their own. Watches, polls and waiting takes do not count.
+ */
+export const CALLS_MAX = 100
 /** The bound of the random pause between attempts doubles from `base` up to `longest`. */
 export const BACKOFF_MS = { base: 100, longest: 5_000 }
 /** The bounds of a 429's `Retry-After`. A waiting watch or worker must notice a raised limit. */

@@ -11,6 +11,7 @@ import {
   LEASE_SECONDS,
   REQUEST_WAIT_MAX_MS,
 } from './limits.js'
+import { applyOnLease } from './operations.js'
 import { outlast, warn } from './outage.js'
 import { Partition } from './partition.js'
 import { after, backoff, clamp, pause, roundSeconds, serialiser } from './time.js'
@@ -181,7 +182,10 @@ class HeldLock {
       DEADLINE_SECONDS.usual,
     )
     try {
-      const [{ etag, existed }] = await this.#partition.transact([operation], { deadlineSeconds })
+      const caller = Partition.callerOf(this.#partition)
+      const { etag, existed } = await applyOnLease(caller, this.#partition.key, operation, {
+        deadlineSeconds,
+      })
       this.#etag = etag
       return existed
     } catch (error) {

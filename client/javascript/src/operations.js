@@ -32,7 +32,7 @@ export function write(caller, entries, signal) {
  * JSON's numbers have 53 bits in JavaScript, so the integers of additions pass `stringify` and
  * `parse` in quotes.
  */
-export function transact(caller, partitionKey, operations, { deadlineSeconds, signal }) {
+export function transact(caller, partitionKey, operations, options) {
   if (!operations.length) return []
   const ops = operations.map(encodeOperation)
   const sumTypes = operations.map(({ add }) => (typeof add === 'bigint' ? BigInt : Number))
@@ -43,7 +43,7 @@ export function transact(caller, partitionKey, operations, { deadlineSeconds, si
   const writes = operations.some((operation) => ACTIONS.some((action) => action in operation))
   const content = writes ? identified(encode) : { safety: READ, ...encode() }
   const query = { transact: '' }
-  const call = { method: 'POST', partitionKey, query, ...content, deadlineSeconds, signal }
+  const call = { method: 'POST', partitionKey, query, ...content, ...options }
 
   return caller.call(call, ({ text }) => {
     const { results } = JSON.parse(text.replace(/"sum":\s*(-?\d+)/g, '"sum":"$1"'))
@@ -66,6 +66,15 @@ export function transact(caller, partitionKey, operations, { deadlineSeconds, si
       }
     })
   })
+}
+
+/** Applies one operation that renews or ends a lease, and returns its result. */
+export async function applyOnLease(caller, partitionKey, operation, options) {
+  const [result] = await transact(caller, partitionKey, [operation], {
+    ...options,
+    isOnLease: true,
+  })
+  return result
 }
 
 /**

@@ -2,9 +2,9 @@
 
 import { checkCount, checked, QUEUE } from './arguments.js'
 import { randomName, utf8 } from './encoding.js'
-import { InvalidRequest, refusedFor } from './errors.js'
+import { InvalidRequest, LeaseLost, refusedFor } from './errors.js'
 import { LEASE_SECONDS } from './limits.js'
-import { take } from './operations.js'
+import { applyOnLease, take } from './operations.js'
 import { mayPass, outlast, warn } from './outage.js'
 import { Partition } from './partition.js'
 import { after, pause, roundSeconds, serialiser } from './time.js'
@@ -62,24 +62,27 @@ export class Queue {
   async *jobs(options) {
     checkCount('jobs', arguments, 1)
     const { signal } = checked('jobs', options, ['signal'])
-    termination.count('workers', 1)
+    const worker = new AbortController()
+    signal?.addEventListener('abort', () => worker.abort(), { signal: worker.signal })
+    termination.add(termination.workers, worker)
     try {
-      while (!termination.isPending) {
-        const [job] = await this.take({ wait: Infinity, signal })
+      while (!termination.isPending && !signal?.aborted) {
+        const [job] = await this.take({ wait: Infinity, signal: worker.signal })
         const done = new AbortController()
-        Job.keep(job, this.#report, done.signal)
-        termination.count('jobs', 1)
+        Job.keep(job, done.signal)
+        termination.add(termination.jobs, job)
         try {
           yield job
         } finally {
           done.abort()
-          termination.count('jobs', -1)
+          termination.remove(termination.jobs, job)
         }
       }
     } catch (error) {
-      if (!signal?.aborted) throw error
+      if (!worker.signal.aborted) throw error
     } finally {
-      termination.count('workers', -1)
+      worker.abort()
+      termination.remove(termination.workers, worker)
     }
   }
 
@@ -108,6 +111,7 @@ export class Queue {
         entry,
         this.#lease,
         entry.attempts >= this.#maxAttempts ? this.#deadLetter : undefined,
+        this.#report,
       )
     // The first dead letter that could not be moved. It stays leased, and must not hide the jobs
     // behind it.
@@ -144,31 +148,37 @@ class Job extends Content {
   #lease
   /** Only in the last attempt. */
   #deadLetter
-  /** Only for a job that is kept. */
   #report
+  #isKept = false
+  /** Whether the worker has settled the job, or has been told that it is lost. */
+  #isOver = false
+  /** When two thirds of the lease have passed. */
+  #lateAt
   #renewAt
   /** An extension changes the key that the next request needs. */
   #inTurn = serialiser()
 
-  constructor(partition, entry, lease, deadLetter) {
+  constructor(partition, entry, lease, deadLetter, report) {
     super(partition.key, entry)
     this.#partition = partition
     this.#lease = lease
     this.#deadLetter = deadLetter
+    this.#report = report
     this.#renewAt = after(lease / 3)
+    this.#lateAt = after(lease * 2 / 3)
     this.name = entry.name
     this.attempts = entry.attempts
   }
 
   /** Renews the job whenever a third of its lease has passed, until `done` is aborted. */
-  static async keep(job, report, done) {
-    job.#report = report
+  static async keep(job, done) {
+    job.#isKept = true
     while (!done.aborted) {
       try {
         await pause(Math.min(job.#renewAt, after(job.#lease / 3)) - after(0), done)
-        if (job.#renewAt <= after(0) && !(await job.extend())) return
+        if (job.#renewAt <= after(0) && !(await job.#renew())) return
       } catch (error) {
-        if (!done.aborted) report(error)
+        if (!done.aborted) job.#report(error)
         job.#renewAt = after(job.#lease / 10)
       }
     }
@@ -177,7 +187,7 @@ class Job extends Content {
   async ack(options) {
     checkCount('ack', arguments, 1)
     const { signal } = checked('ack', options, ['signal'])
-    return this.#settle(() => this.#partition.delete(this.sortKey, { signal }))
+    return this.#settle(async () => (await this.#apply({ delete: true }, signal)).existed)
   }
 
   async retry(options) {
@@ -192,18 +202,63 @@ class Job extends Content {
     checkCount('extend', arguments, 1)
     const { lease = this.#lease, signal } = checked('extend', options, ['lease', 'signal'])
     return this.#inTurn(async () => {
-      this.#renewAt = after(lease / 3)
-      const sortKey = await this.#requeue({ lease }, signal)
-      this.sortKey = sortKey ?? this.sortKey
-      return sortKey !== undefined
+      const isHeld = await this.#extend(lease, signal)
+      if (!isHeld) this.#reportLoss()
+      return isHeld
     })
   }
 
+  #renew() {
+    return this.#inTurn(async () => {
+      const isHeld = await this.#extend(this.#lease)
+      // A job that is gone early in its lease was acknowledged by the worker's own transaction.
+      if (!isHeld && after(0) > this.#lateAt) this.#reportLoss()
+      return isHeld
+    })
+  }
+
+  async #extend(lease, signal) {
+    const lateAt = after(lease * 2 / 3)
+    this.#renewAt = after(lease / 3)
+    const sortKey = await this.#requeue({ lease }, signal)
+    if (sortKey === undefined) return false
+
+    this.sortKey = sortKey
+    this.#lateAt = lateAt
+    return true
+  }
+
   #settle(task) {
-    return this.#inTurn(task).catch((error) => {
-      if (!this.#report || !mayPass(error)) throw error
-      this.#report(error)
-      return false
+    return this.#inTurn(async () => {
+      try {
+        const wasHeld = await task()
+        if (!wasHeld) this.#reportLoss()
+        return wasHeld
+      } catch (error) {
+        if (!this.#isKept || !mayPass(error)) throw error
+        this.#report(error)
+        return false
+      } finally {
+        this.#isOver = true
+      }
+    })
+  }
+
+  #reportLoss() {
+    if (this.#isOver) return
+    this.#isOver = true
+
+    const advice = this.#isKept
+      ? 'a blocked event loop stops renewals, as does an outage. Move long work to a worker thread'
+      : 'call `extend` in time'
+    const loss = `job ${JSON.stringify(this.name)} has lost its lease, and may run again`
+    this.#report(new LeaseLost(`${loss}: ${advice}, or choose a longer lease`))
+  }
+
+  #apply(action, signal) {
+    const caller = Partition.callerOf(this.#partition)
+    return applyOnLease(caller, this.#partition.key, { sortKey: this.sortKey, ...action }, {
+      signal,
     })
   }
 
@@ -217,11 +272,7 @@ class Job extends Content {
   /** The job's new key, unless the job is gone. */
   async #requeue(time, signal) {
     try {
-      const [{ sortKey }] = await this.#partition.transact([{
-        sortKey: this.sortKey,
-        requeue: true,
-        ...time,
-      }], { signal })
+      const { sortKey } = await this.#apply({ requeue: true, ...time }, signal)
       return sortKey
     } catch (error) {
       refusedFor('condition', error)
@@ -238,23 +289,35 @@ async function moveJob({ name, values, sortKey }, source, target, signal) {
 
 /**
  * Defers the first SIGTERM until the running jobs have ended, unless the program handles that
- * signal itself.
+ * signal itself. Idle workers stop at once.
  */
 const termination = {
-  workers: 0,
-  jobs: 0,
+  /** The `AbortController` of each loop over `jobs`. */
+  workers: new Set(),
+  jobs: new Set(),
   isPending: false,
-  listener() {
-    termination.isPending = process.listenerCount('SIGTERM') === 0
-    termination.count('jobs', 0)
+
+  add(set, member) {
+    set.add(member)
+    const isUnhandled = globalThis.process?.listenerCount?.('SIGTERM') === 0
+    if (isUnhandled && !this.isPending) process.once('SIGTERM', this.listener)
   },
-  count(what, change) {
-    this[what] += change
-    if (!globalThis.process?.listenerCount) return
-    if (!this.workers) process.off('SIGTERM', this.listener)
-    if (this.isPending && !this.jobs) process.kill(process.pid, 'SIGTERM')
-    else if (change > 0 && !this.isPending && !process.listenerCount('SIGTERM')) {
-      process.once('SIGTERM', this.listener)
-    }
+
+  remove(set, member) {
+    set.delete(member)
+    if (!this.workers.size) globalThis.process?.off?.('SIGTERM', this.listener)
+    this.raiseIfDue()
+  },
+
+  listener() {
+    if (process.listenerCount('SIGTERM')) return
+    termination.isPending = true
+    for (const worker of termination.workers) worker.abort()
+    termination.raiseIfDue()
+  },
+
+  /** Process 1 of a container survives this, and goes on after its loops. */
+  raiseIfDue() {
+    if (this.isPending && !this.jobs.size) process.kill(process.pid, 'SIGTERM')
   },
 }

@@ -7,6 +7,7 @@ import {
   Conflict,
   Denied,
   InvalidRequest,
+  LeaseLost,
   LockLost,
   LockTimeout,
   OutcomeUnknown,
@@ -1028,6 +1029,82 @@ const waitingBehaviours = {
       await stolen.ack()
     }
     throw new Error('the lease is not renewed')
+  },
+
+  async lost_lease_is_reported(fixture) {
+    /** @type {string[]} */
+    const losses = []
+    const onInterruption = (/** @type {Error} */ error) => {
+      if (error instanceof LeaseLost) losses.push(error.message)
+    }
+    const [endpoint] = await fixture.faulty(['pass,full+'])
+    const stalled = fixture.open({ endpoints: endpoint }).partition(fixture.key)
+    const other = new Queue(fixture.items, { lease: 600, onInterruption })
+    await other.put('v')
+
+    for await (const job of new Queue(stalled, { lease: 0.25, onInterruption }).jobs()) {
+      // The client counts the lease from the answer, which may have been late.
+      await sleep(250)
+      const [second] = await other.take({ wait: 60 })
+      await fixture.control(`/script/${new URL(endpoint).port}/pass`)
+      while (!losses.length) await sleep(20)
+      equal([await job.ack(), losses.length, losses[0].includes('blocked event loop')], [
+        false,
+        1,
+        true,
+      ])
+
+      await fixture.items.transact([{ sortKey: second.sortKey, requeue: true }])
+      const [third] = await other.take({ wait: 60 })
+      equal([await second.ack(), losses.length], [false, 2])
+      equal([await third.ack(), await third.ack(), losses.length], [true, false, 2])
+      break
+    }
+  },
+
+  async burst_of_calls_waits_in_line(fixture) {
+    // A browser's own line is shorter.
+    if (fixture.cluster.isBrowser) return
+    const [endpoint] = await fixture.faulty(['gate+'])
+    const { port } = new URL(endpoint)
+    const writes = async () => Number(await fixture.control(`/writes/${port}`))
+    const items = fixture.open({ endpoints: endpoint, timeoutSeconds: 600 }).partition(fixture.key)
+    await new Queue(fixture.items).put('v')
+    const [job] = await new Queue(items).take({ wait: 60 })
+    const { token } = await items.get('gated0')
+    const before = await writes()
+
+    const polls = range(100).map(() => items.poll('gated0', token))
+    const burst = range(120).map((n) => items.insert(`gated${n}`, ''))
+    while ((await writes()) < before + 100) await sleep(20)
+    const impatient = new AbortController()
+    setTimeout(() => impatient.abort(), 100)
+    await fails(DOMException, () => items.get('a', { signal: impatient.signal }))
+    equal(await writes(), before + 100)
+    equal(await job.extend(), true)
+
+    await fixture.control(`/script/${port}/pass`)
+    await Promise.all([...polls, ...burst])
+  },
+
+  async wrong_address_is_named(fixture) {
+    // A browser does not reveal why a connection failed.
+    if (fixture.cluster.isBrowser) return
+    const [tls, alert, refusing] = await fixture.faulty(['tls', 'alert', 'bad-request'])
+    const mistakes = [
+      [tls, 'not trusted'],
+      [`${tls},${tls}`, 'not trusted'],
+      [fixture.cluster.options.endpoints[1].replace('http', 'https'), 'use http://'],
+      [alert, 'use https://'],
+      [refusing, 'use https://'],
+    ]
+    await Promise.all(mistakes.flatMap(([endpoints, advice]) => {
+      const items = fixture.open({ endpoints }).partition(fixture.key)
+      return [items.set('a', '1'), items.insert('a', '1')].map(async (write) => {
+        const error = await fails(Unavailable, () => write)
+        if (!error.message.includes(advice)) throw error
+      })
+    }))
   },
 
   async crashing_job_spares_its_batch({ kv, key, items }) {

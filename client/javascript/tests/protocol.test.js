@@ -234,6 +234,19 @@ test('a write to the only endpoint was certainly not applied if its connection i
   await assert.rejects(kv.partition('p').create('a', '1'), Unavailable)
 })
 
+test("a portal's certificate is outlasted once a node has answered", () => {
+  let attempts = 0
+  const answer = () => {
+    if (++attempts === 1 || attempts > 7) return Response.json({ results: [{ sum: 1 }] })
+    throw new TypeError('fetch failed', { cause: { code: 'ERR_TLS_CERT_ALTNAME_INVALID' } })
+  }
+  const addTwice = async (kv) => {
+    await kv.partition('p').incr('n')
+    assert.equal(await kv.partition('p').incr('n'), 1)
+  }
+  return answeredBy(answer, addTwice, { endpoints: 'https://a,https://b,https://c,https://d' })
+})
+
 /**
  * Makes an addition whose attempts get these refusals and then succeed. Returns its outcome, and
  * the id of each attempt.
