@@ -2,7 +2,7 @@
 //! one is killed half way. Each behaviour is a function of its name, which also names its
 //! partition.
 
-use crate::faulty_proxy::{FaultyProxy, fault_cases};
+use crate::faulty_proxy::{FaultyProxy, certificate, fault_cases};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt};
@@ -90,6 +90,9 @@ async fn the_library_has_the_behaviours_of_every_client() {
         nearest_endpoint_is_preferred(&cluster);
         endless_waits_outlast_an_outage(&cluster);
         iterated_job_is_renewed();
+        lost_lease_is_reported(&cluster);
+        burst_of_calls_waits_in_line(&cluster);
+        wrong_address_is_named(&cluster);
         crashing_job_spares_its_batch(&bucket);
         queue_is_counted(&bucket);
         url_opens_the_bucket_in_any_region(&cluster);
@@ -1429,6 +1432,111 @@ async fn iterated_job_is_renewed(partition: &Partition) {
         }
     }
     panic!("the lease is not renewed");
+}
+
+async fn lost_lease_is_reported(partition: &Partition, cluster: &Cluster) {
+    let (sender, mut losses) = tokio::sync::mpsc::unbounded_channel();
+    let report = move |error: &Error| {
+        if matches!(error, Error::LeaseLost { .. }) {
+            sender.send(error.to_string()).unwrap();
+        }
+    };
+    let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "pass,full+");
+    let stalled = bucket_at(cluster, &proxy.endpoint).partition(partition.key());
+    let stalled = Queue::new(&stalled)
+        .lease(MOMENT)
+        .on_interruption(report.clone());
+    let other = Queue::new(partition).lease(HOUR).on_interruption(report);
+    other.put("v").await.unwrap();
+
+    let first = stalled.jobs().try_next().await.unwrap().unwrap();
+    // The client counts the lease from the answer, which may have been late.
+    tokio::time::sleep(MOMENT).await;
+    let second = other.take(HOUR, 1).await.unwrap().remove(0);
+    proxy.set_script("pass");
+    assert!(losses.recv().await.unwrap().contains("blocked runtime"));
+    assert!(!first.ack().await.unwrap());
+    assert!(losses.is_empty());
+
+    partition
+        .transact(&[Op::requeue(second.key().await)])
+        .await
+        .unwrap();
+    let third = other.take(HOUR, 1).await.unwrap().remove(0);
+    assert!(!second.ack().await.unwrap());
+    assert!(third.ack().await.unwrap());
+    assert_eq!(losses.len(), 1);
+}
+
+async fn burst_of_calls_waits_in_line(partition: &Partition, cluster: &Cluster) {
+    let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "gate+");
+    let key = &cluster.credentials;
+    let builder = K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret);
+    let bucket = builder
+        .request_timeout(HOUR)
+        .build()
+        .unwrap()
+        .bucket(BUCKET);
+    let gated = bucket.partition(partition.key());
+    Queue::new(partition).put("v").await.unwrap();
+    let job = Queue::new(&gated).take(HOUR, 1).await.unwrap().remove(0);
+    let token = gated.get("0").await.unwrap().token;
+    let before = proxy.writes();
+
+    let polls = try_join_all((0..100).map(|_| gated.poll("0", &token, HOUR)));
+    let keys: Vec<_> = (0..120).map(|n| n.to_string()).collect();
+    let burst = try_join_all(
+        keys.iter()
+            .map(|sk| bucket.insert_item(gated.key(), sk, "gated", None)),
+    );
+    let check = async {
+        while proxy.writes() < before + 100 {
+            tokio::time::sleep(MOMENT / 10).await;
+        }
+        assert!(tokio::time::timeout(MOMENT, gated.get("a")).await.is_err());
+        assert_eq!(proxy.writes(), before + 100);
+        assert!(job.extend(HOUR).await?);
+        proxy.set_script("pass");
+        Ok(())
+    };
+    tokio::try_join!(polls, burst, check).unwrap();
+}
+
+async fn wrong_address_is_named(partition: &Partition, cluster: &Cluster) {
+    let node = cluster.members[1].k2v_addr;
+    let key = &cluster.credentials;
+    let open = |endpoint: &str| {
+        K2vClient::builder(&key.region, endpoint, &key.key_id, &key.secret)
+            .root_certificates_pem(certificate())
+            .retry(RetryPolicy {
+                backoff_base: Duration::ZERO,
+                ..RetryPolicy::default()
+            })
+            .build()
+            .unwrap()
+            .bucket(BUCKET)
+    };
+    let [tls, alert, refusing] =
+        ["tls", "alert", "bad-request"].map(|script| FaultyProxy::start(node, script).endpoint);
+
+    for (bucket, advice) in [
+        (bucket_at(cluster, &tls), "not trusted"),
+        (bucket_at(cluster, &format!("{tls},{tls}")), "not trusted"),
+        (open(&format!("https://{node}")), "use http://"),
+        (open(&alert), "use https://"),
+        (open(&refusing), "use https://"),
+    ] {
+        let set = bucket.partition(partition.key()).set("a", "1").await;
+        let inserted = bucket.insert_item(partition.key(), "a", "1", None).await;
+        for error in [set.unwrap_err(), inserted.unwrap_err()] {
+            assert_eq!(error.class(), ErrorClass::Unavailable, "{error:?}");
+            assert!(error.to_string().contains(advice), "{error:?}");
+        }
+    }
+    assert_eq!(
+        text(&open(&tls).partition(partition.key()), "a").await,
+        None
+    );
 }
 
 async fn crashing_job_spares_its_batch(partition: &Partition, bucket: &Bucket) {

@@ -98,6 +98,11 @@ pub(crate) fn fault_cases(node: SocketAddr) -> Vec<FaultCase> {
     cases
 }
 
+/// The certificate of the endpoint `tls`, in PEM.
+pub(crate) fn certificate() -> Vec<u8> {
+    std::fs::read(control("/certificate", "")).unwrap()
+}
+
 fn control(path: &str, query: &str) -> String {
     Connection::open(CONTROL.1)
         .unwrap()

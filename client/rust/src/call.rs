@@ -1,6 +1,7 @@
 //! The description of one K2V call: the whole request except its date and signature.
 
 use crate::batch::{BatchDelete, BatchInsert, BatchRead};
+use crate::client::Line;
 use crate::error::InvalidArgument;
 use crate::expiry::{Expiry, whole_seconds};
 use crate::item::{IntoData, Value};
@@ -51,6 +52,7 @@ pub struct Call {
     pub(crate) held: Option<Duration>,
     /// For how long a call with an id waits out 429s, if that is less than the retry policy allows.
     pub(crate) patience: Option<Duration>,
+    pub(crate) line: Line,
 }
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -365,6 +367,7 @@ impl Call {
             safety,
             held: None,
             patience: None,
+            line: Line::Usual,
         }
     }
 

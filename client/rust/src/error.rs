@@ -92,11 +92,14 @@ pub enum Error {
         #[source]
         source: Source,
     },
-    /// The server's certificate is not trusted, or the TLS handshake failed. Nothing was sent.
-    #[error("cannot make a trusted TLS connection to {endpoint}")]
+    /// The server's certificate is not trusted, the TLS handshake failed, or only one side speaks
+    /// TLS. Nothing was sent that the server could read.
+    #[error("nothing was sent to {endpoint}: {reason}")]
     Tls {
         /// The endpoint.
         endpoint: String,
+        /// The likely mistake.
+        reason: TlsFailure,
         /// The cause.
         #[source]
         source: Source,
@@ -135,6 +138,17 @@ pub enum Error {
     /// may hold it. The source is the last error since the lease was renewed.
     #[error("the lock was lost before the work was done")]
     LockLost(#[source] Option<Box<Error>>),
+    /// A job's lease ended before the worker was done. It is never returned: the queue
+    /// [reports](crate::Queue::on_interruption) it, once for each delivery.
+    #[error(
+        "job {name:?} has lost its lease, and may run again: a blocked runtime stops the renewals \
+         of `keep` and `jobs`, as does an outage. Move long work to `spawn_blocking`, or choose a \
+         longer lease"
+    )]
+    LeaseLost {
+        /// The job's name.
+        name: String,
+    },
     /// The item has several live values, where one is needed.
     #[error("the item holds {count} concurrent values: resolve them first")]
     Siblings {
@@ -163,6 +177,34 @@ pub enum ErrorClass {
     Unavailable,
     /// The write may or may not have been applied: read to find out.
     OutcomeUnknown,
+}
+
+/// Why client and server did not agree on TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TlsFailure {
+    /// The endpoint is `http`, and its first answer is not HTTP.
+    #[error("the port seems to expect TLS, so use https:// or k2vs:// instead")]
+    TlsExpected,
+    /// The endpoint is `https`, and its answer is not TLS.
+    #[error("the port does not speak TLS, so use http:// or k2v:// instead")]
+    NoTls,
+    /// See [`ClientBuilder::root_certificates_pem`](crate::ClientBuilder::root_certificates_pem).
+    #[error("its certificate is not trusted, because no known authority has signed it")]
+    UnknownAuthority,
+    /// The certificate does not list the endpoint's host.
+    #[error("its certificate does not list this host in `subjectAltName`")]
+    WrongName,
+    /// The server presents the certificate of an authority, which `openssl req -x509` makes by
+    /// default.
+    #[error(
+        "its certificate is that of an authority, which cannot identify a server. Make it again \
+         with `-addext basicConstraints=critical,CA:FALSE`"
+    )]
+    AuthorityAsServer,
+    /// Any other, such as an expired certificate. The error's source names it.
+    #[error("the TLS handshake failed")]
+    Other,
 }
 
 /// The underlying cause of a connection failure.
@@ -206,6 +248,7 @@ impl Error {
             | Self::InvalidArgument(_)
             | Self::StillConflicting { .. }
             | Self::LockLost(_)
+            | Self::LeaseLost { .. }
             | Self::Siblings { .. }
             | Self::Json(_)
             | Self::Unsupported => None,
@@ -253,9 +296,10 @@ impl Error {
             | Self::ClockSkew(_)
             | Self::WrongRegion(_)
             | Self::QuotaExceeded(_) => ErrorClass::Denied,
-            Self::PreconditionFailed(_) | Self::StillConflicting { .. } | Self::LockLost(_) => {
-                ErrorClass::PreconditionFailed
-            }
+            Self::PreconditionFailed(_)
+            | Self::StillConflicting { .. }
+            | Self::LockLost(_)
+            | Self::LeaseLost { .. } => ErrorClass::PreconditionFailed,
             Self::Unavailable(_)
             | Self::SlowDown(_)
             | Self::InsufficientStorage(_)
@@ -429,6 +473,9 @@ impl fmt::Display for RemoteError {
         )?;
         if !self.message.is_empty() {
             write!(f, ": {}", self.message)?;
+        }
+        if self.is_foreign() && self.status == StatusCode::BAD_REQUEST {
+            f.write_str(". If the port expects TLS, use https:// or k2vs://")?;
         }
         f.write_str(&trace::suffix(self.request_id.as_deref()))
     }

@@ -164,7 +164,7 @@ pub use client::{ClientBuilder, K2vClient};
 pub use delegation::{Delegation, Scope, TemporaryCredentials};
 pub use error::{
     Error, ErrorClass, FailedCondition, FailureReason, InvalidArgument, InvalidResponse,
-    RemoteError, Source,
+    RemoteError, Source, TlsFailure,
 };
 pub use events::{Event, Events, Prune, ResetReason};
 pub use expiry::Expiry;

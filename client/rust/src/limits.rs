@@ -32,6 +32,10 @@ pub const EVENTS_SILENCE_MAX: Duration = Duration::from_secs(45);
 /// spans the restart of a node.
 pub const ATTEMPTS_MAX: u32 = 5;
 
+/// How many calls of a client are under way at once. Others wait in line. Calls on held leases have
+/// a line of their own. Watches, polls and waiting takes do not count.
+pub const CALLS_MAX: usize = 100;
+
 /// How long a write with a request id is repeated: enough for a cluster to restart. The caller then
 /// sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
 pub const DEADLINE: Duration = Duration::from_secs(60);

@@ -184,6 +184,7 @@ impl HeldLock {
         // lock.
         let patience = self.is_held().then(|| self.time_left() / 4 * 3);
         match touch
+            .on_lease()
             .patience(patience)
             .if_match(&self.etag)
             .unless_refused()
@@ -204,6 +205,7 @@ impl HeldLock {
             .lock
             .partition
             .delete(&self.lock.name)
+            .on_lease()
             .if_match(&self.etag);
         Ok(deletion.unless_refused().await?.is_some())
     }

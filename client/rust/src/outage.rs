@@ -3,15 +3,16 @@
 use crate::error::{Error, ErrorClass};
 use crate::limits;
 use crate::retry::RetryPolicy;
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 tokio::task_local! {
-    static END: Cell<Instant>;
+    static END: watch::Sender<Instant>;
     static CAUSE: Cell<Option<Error>>;
 }
 
@@ -22,7 +23,15 @@ pub(crate) fn blame(error: Error) {
 
 /// A transfer lets its task's wait go on for `time` and the grace.
 pub(crate) fn prolong(time: Duration) {
-    _ = END.try_with(|end| end.set(Instant::now() + time + limits::WAIT_GRACE));
+    _ = END.try_with(|end| end.send_replace(Instant::now() + time + limits::WAIT_GRACE));
+}
+
+/// Lets `future` prolong the present task's wait from another task.
+pub(crate) fn inherit<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    match END.try_with(Clone::clone) {
+        Ok(end) => Either::Left(END.scope(end, future)),
+        Err(_) => Either::Right(future),
+    }
 }
 
 /// Receives the errors that are not returned. By default it logs a warning.
@@ -55,8 +64,9 @@ impl Reporter {
             let overdue = async {
                 sleep(after.saturating_sub(started.elapsed())).await;
                 // The attempt may have prolonged its time.
-                while END.with(Cell::get) > Instant::now() {
-                    sleep_until(END.with(Cell::get)).await;
+                let end = || END.with(|end| *end.borrow());
+                while end() > Instant::now() {
+                    sleep_until(end()).await;
                 }
                 Err(Error::OutcomeUnknown(Box::new(
                     CAUSE.with(Cell::take).unwrap_or(Error::Timeout { after }),
@@ -68,7 +78,7 @@ impl Reporter {
                 select(Box::pin(attempt(time_left())), Box::pin(overdue)),
             );
             let error = match END
-                .scope(Cell::new(started), bounded)
+                .scope(watch::Sender::new(started), bounded)
                 .await
                 .factor_first()
                 .0

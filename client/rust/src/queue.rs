@@ -70,8 +70,8 @@ impl Queue {
         }
     }
 
-    /// Calls `report` with each error that a wait or a [kept](Job::keep) job outlasts, instead of
-    /// logging a warning.
+    /// Calls `report` with each error that a wait or a [kept](Job::keep) job outlasts, and with
+    /// [`Error::LeaseLost`], instead of logging a warning.
     pub fn on_interruption(self, report: impl Fn(&Error) + Send + Sync + 'static) -> Self {
         Self {
             reporter: Reporter(Arc::new(report)),
@@ -219,6 +219,7 @@ impl Queue {
                 key: sk,
                 length: self.lease,
                 since: Instant::now(),
+                loss: Some(Error::LeaseLost { name: name.clone() }),
             };
             Ok(Job {
                 value,
@@ -298,7 +299,7 @@ fn parse_job_key(key: &str) -> Option<(Duration, bool)> {
 }
 
 /// A leased job. Its calls return false if the lease has ended and another worker has taken the
-/// job.
+/// job. The queue also [reports](Queue::on_interruption) that.
 #[derive(Debug)]
 pub struct Job {
     /// What was put.
@@ -350,8 +351,9 @@ impl Job {
 
     /// Deletes the job, because it is done.
     pub async fn ack(self) -> Result<bool, Error> {
-        let lease = self.lease.lock().await;
-        self.excused(self.queue.partition.delete(&lease.key).await)
+        let mut lease = self.lease.lock().await;
+        let outcome = self.queue.partition.delete(&lease.key).on_lease().await;
+        self.settled(&mut lease, outcome)
     }
 
     /// Gives the job back. It is due again after `delay`. After its last attempt it moves to the
@@ -375,15 +377,25 @@ impl Job {
                 outcome => outcome,
             },
         };
-        self.excused(outcome)
+        self.settled(&mut lease, outcome)
     }
 
     /// Keeps the job for `lease` from now on.
     pub async fn extend(&self, lease: Duration) -> Result<bool, Error> {
-        self.lease.lock().await.extend(lease).await
+        let mut current = self.lease.lock().await;
+        let is_held = current.extend(lease).await?;
+        if !is_held {
+            current.report_loss(&self.queue.reporter);
+        }
+        Ok(is_held)
     }
 
-    fn excused(&self, outcome: Result<bool, Error>) -> Result<bool, Error> {
+    fn settled(&self, lease: &mut JobLease, outcome: Result<bool, Error>) -> Result<bool, Error> {
+        if matches!(outcome, Ok(false)) {
+            lease.report_loss(&self.queue.reporter);
+        }
+        lease.loss = None;
+
         match outcome {
             Err(error) if self.keeper.is_some() => {
                 self.queue.reporter.excuse(error).map(|()| false)
@@ -407,6 +419,8 @@ struct JobLease {
     key: String,
     length: Duration,
     since: Instant,
+    /// What to report if the job is gone. `None` once it is reported, or the job is settled.
+    loss: Option<Error>,
 }
 
 impl JobLease {
@@ -425,8 +439,15 @@ impl JobLease {
     async fn requeue(&self, timed: impl FnOnce(Op) -> Op) -> Result<Option<String>, Error> {
         self.partition
             .write(timed(Op::requeue(&self.key)), |result| Ok(result.sort_key))
+            .on_lease()
             .unless_refused()
             .await
+    }
+
+    fn report_loss(&mut self, reporter: &Reporter) {
+        if let Some(loss) = self.loss.take() {
+            reporter.0(&loss);
+        }
     }
 
     fn until_renewal(&self) -> Duration {
@@ -449,7 +470,9 @@ async fn renew_until(mut done: oneshot::Receiver<()>, lease: Arc<Mutex<JobLease>
         };
         pause = match outcome {
             Ok(true) => lease.until_renewal(),
-            Ok(false) => return,
+            // A job that is gone early in its lease was acknowledged by the worker's transaction.
+            Ok(false) if lease.since.elapsed() < lease.length / 3 * 2 => return,
+            Ok(false) => return lease.report_loss(&queue.reporter),
             Err(error) => {
                 queue.reporter.0(&error);
                 queue.lease / 10

@@ -4,13 +4,29 @@ use std::fmt;
 
 use http::{HeaderMap, HeaderValue};
 
+tokio::task_local! {
+    /// The `traceparent` of the task that this one makes a request for.
+    static INHERITED: Option<String>;
+}
+
+/// Lets `future` send the present task's `traceparent` from another task.
+pub(crate) fn inherit<F: Future>(
+    source: Option<&TraceSource>,
+    future: F,
+) -> impl Future<Output = F::Output> + use<F> {
+    INHERITED.scope(source.and_then(|source| source.0()), future)
+}
+
 /// Provides the W3C `traceparent` of each request.
 pub(crate) struct TraceSource(pub(crate) Box<dyn Fn() -> Option<String> + Send + Sync>);
 
 impl TraceSource {
     /// Call it after signing, because proxies that take part in a trace rewrite the header.
     pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
-        if let Some(value) = (self.0)().and_then(|text| HeaderValue::try_from(text).ok()) {
+        let parent = INHERITED
+            .try_with(Clone::clone)
+            .unwrap_or_else(|_| self.0());
+        if let Some(value) = parent.and_then(|text| HeaderValue::try_from(text).ok()) {
             headers.insert("traceparent", value);
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::batch::check_count;
 use crate::call::Call;
+use crate::client::Line;
 use crate::error::{Error, InvalidResponse};
 use crate::expiry::{self, Expiry, expiry_methods};
 use crate::item::{IntoData, Item};
@@ -37,7 +38,7 @@ impl Partition {
     /// # }
     /// ```
     pub async fn transact(&self, ops: &[Op]) -> Result<Vec<OpResult>, Error> {
-        self.transact_into(ops, None, Ok).await
+        self.transact_into(ops, None, Line::Usual, Ok).await
     }
 
     /// Writes a value in place of all that the item has, and of its expiry. Concurrent calls leave
@@ -107,7 +108,7 @@ impl Partition {
             .into_iter()
             .map(|(sk, value)| Op::set(sk, value).expiry(expiry))
             .collect();
-        self.transact_into(&ops, None, written).await
+        self.transact_into(&ops, None, Line::Usual, written).await
     }
 
     /// Reads several items at one instant, and returns each under its sort key. A missing item has
@@ -118,7 +119,7 @@ impl Partition {
     ) -> Result<BTreeMap<String, Item>, Error> {
         let keys: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
         let ops: Vec<_> = keys.into_iter().map(Op::get).collect();
-        let entries = self.transact_into(&ops, None, |result| {
+        let entries = self.transact_into(&ops, None, Line::Usual, |result| {
             let values = result.values.ok_or(InvalidResponse::MissingField("v"))?;
             let expires = expiry::times(&result.values_expire, values.len())?;
             let token = result.token.ok_or(InvalidResponse::NoToken)?;
@@ -142,6 +143,7 @@ impl Partition {
             condition: None,
             expiry: None,
             patience: None,
+            line: Line::Usual,
             convert,
         }
     }
@@ -150,6 +152,7 @@ impl Partition {
         &self,
         ops: &[Op],
         patience: Option<Duration>,
+        line: Line,
         convert: Convert<T>,
     ) -> Result<Vec<T>, Error> {
         let Some(first) = ops.first() else {
@@ -159,6 +162,7 @@ impl Partition {
         let client = &self.bucket.client;
         let mut call = Call::transact(&self.bucket.name, &self.key, ops)?;
         call.patience = patience;
+        call.line = line;
         let parse = |body: &[u8]| -> Result<Vec<T>, InvalidResponse> {
             let WireResults { results } = serde_json::from_slice(body)?;
             check_count(ops.len(), results.len())?;
@@ -194,6 +198,7 @@ pub struct Write<'a, T> {
     condition: Option<Condition>,
     expiry: Option<Expiry>,
     patience: Option<Duration>,
+    line: Line,
     convert: Convert<T>,
 }
 
@@ -229,6 +234,14 @@ impl<T> Write<'_, T> {
         Self { patience, ..self }
     }
 
+    /// For a write that renews or ends a lease.
+    pub(crate) fn on_lease(self) -> Self {
+        Self {
+            line: Line::Leases,
+            ..self
+        }
+    }
+
     /// Sends the write. `None` if its condition does not hold.
     pub(crate) async fn unless_refused(self) -> Result<Option<T>, Error> {
         match self.send().await {
@@ -248,7 +261,7 @@ impl<T> Write<'_, T> {
         }
         Ok(self
             .partition
-            .transact_into(&[op], self.patience, self.convert)
+            .transact_into(&[op], self.patience, self.line, self.convert)
             .await?
             .remove(0))
     }

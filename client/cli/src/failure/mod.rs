@@ -1,6 +1,6 @@
 //! The failure of a command: a message, the next step and an exit code.
 
-use k2v_client::{Error, FailureReason};
+use k2v_client::{Error, FailureReason, TlsFailure};
 use serde::Serialize;
 use std::process::ExitCode;
 use std::{fmt, io};
@@ -367,9 +367,13 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
             "Nothing was written. Try again, or allow more time with --request-timeout."
         }
         (Error::Connect { .. }, _) => CHECK_ENDPOINT,
-        (Error::Tls { .. }, _) => {
-            "Give the authority that signed the server's certificate with --ca-file."
-        }
+        (Error::Tls { reason, .. }, _) => match reason {
+            TlsFailure::UnknownAuthority => {
+                "Give the authority that signed the server's certificate with --ca-file."
+            }
+            TlsFailure::TlsExpected | TlsFailure::NoTls => CHECK_ENDPOINT,
+            _ => "Troupe's docs/how-to/tls.md makes a certificate that every client accepts.",
+        },
         (Error::ResponseTooLarge { .. }, CallKind::Read) => {
             "Ask for less at once: a narrower range, or fewer items."
         }

@@ -138,3 +138,18 @@ fn the_hint_for_a_read_never_mentions_writes() {
         assert_ne!(hint(CallKind::Read), hint(CallKind::Write), "{error}");
     }
 }
+
+#[test]
+fn only_an_unknown_authority_is_answered_with_ca_file() {
+    let advises_ca_file = |reason| {
+        let error = Error::Tls {
+            endpoint: "https://h".into(),
+            reason,
+            source: "refused".into(),
+        };
+        Failure::from(error).hint().unwrap().contains("--ca-file")
+    };
+    assert!(advises_ca_file(TlsFailure::UnknownAuthority));
+    assert!(!advises_ca_file(TlsFailure::AuthorityAsServer));
+    assert!(!advises_ca_file(TlsFailure::NoTls));
+}

@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::output::{Format, key};
 use crate::session::Session;
 use clap::Args;
-use k2v_client::{Job, Queue, Seconds};
+use k2v_client::{Error, Job, Queue, Seconds};
 use serde_json::json;
 use std::ffi::OsString;
 use std::fs::File;
@@ -114,9 +114,15 @@ impl Work {
         check_program(&self.command)?;
         let bucket = session.bucket()?;
         let terminal = session.terminal;
+        let report = terminal.interruptions();
         let mut queue = Queue::new(&bucket.partition(&self.pk))
             .lease(self.lease)
-            .on_interruption(terminal.interruptions());
+            .on_interruption(move |error| {
+                // The loop below reports a lost lease, without the advice for Rust programs.
+                if !matches!(error, Error::LeaseLost { .. }) {
+                    report(error);
+                }
+            });
         if let (Some(max_attempts), Some(pk)) = (self.max_attempts, &self.dead_letter) {
             queue = queue.dead_letter(max_attempts, &bucket.partition(pk));
         }

@@ -259,6 +259,7 @@ impl ClientBuilder {
                 request_timeout: self.request_timeout,
                 response_bytes_max: self.response_bytes_max,
                 retry: self.retry,
+                lines: super::line::Lines::new(),
                 was_answered: AtomicBool::new(false),
                 has_seen_etag: AtomicBool::new(false),
                 signing_clock: Clock::default(),

@@ -1,11 +1,13 @@
 //! The client: an access key and a server.
 
 mod builder;
+mod line;
 mod once;
 mod probe;
 mod send;
 
 pub use builder::ClientBuilder;
+pub(crate) use line::Line;
 pub(crate) use send::CallResponse;
 
 use crate::call::{CAUSALITY_TOKEN, Call};
@@ -40,6 +42,7 @@ struct Inner {
     user_agent: HeaderValue,
     trace: Option<TraceSource>,
     http: HttpClient,
+    lines: line::Lines,
     request_timeout: Duration,
     response_bytes_max: usize,
     retry: RetryPolicy,

@@ -1,8 +1,11 @@
 //! Sends a write with a request id. The cluster applies it once, so copies are sent until one
 //! brings its outcome.
 
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::client::{CallResponse, K2vClient};
@@ -31,31 +34,28 @@ impl K2vClient {
             .min(allowed.saturating_sub(wait) / limits::COPIES_MIN)
             + wait;
 
-        let started = Instant::now();
+        // The deadline counts from the first copy, after the wait in line.
+        let started = OnceLock::new();
+        let elapsed = || started.get().map_or(Duration::ZERO, Instant::elapsed);
         let mut throttle = Throttle::of_call(policy).at_most(call.patience);
-        let time_left = || allowed.saturating_sub(started.elapsed());
+        let time_left = || allowed.saturating_sub(elapsed());
         let mut copy = call.with_id(&self.request_id());
         let mut copies = Copies::default();
         outage::prolong(call.upload_time());
 
         loop {
-            let chosen = self.endpoint_for(&copy).await?;
-            let answer = self
-                .attempt(
-                    chosen,
-                    &copy,
-                    per_copy.min(time_left()),
-                    policy.attempts_max > 1,
-                    copies.count,
-                )
-                .await;
+            let timeout = per_copy.min(time_left());
+            let (chosen, answer) = self
+                .attempt_in_line(&copy, timeout, policy.attempts_max > 1, copies.count)
+                .await?;
+            started.get_or_init(|| chosen.since);
             let error = match answer.and_then(&parse) {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
 
             // A 429 that is waited out does not count as a failed copy.
-            let Err(error) = throttle.wait_out(error, started.elapsed()).await else {
+            let Err(error) = throttle.wait_out(error, elapsed()).await else {
                 continue;
             };
 
@@ -137,7 +137,8 @@ impl Copies {
 
         let is_repeatable = match error {
             Error::Server(remote) => remote.status.is_server_error(),
-            Error::Tls { .. } => elsewhere || self.was_any_sent,
+            // At an address that has worked, this may be a captive portal.
+            Error::Tls { .. } => elsewhere || self.was_any_sent || self.knows_cluster,
             // A proxy may have cut or replaced the body.
             Error::InvalidResponse(InvalidResponse::Json(_), _) => true,
             // The throttle has given up.
@@ -181,7 +182,7 @@ impl Copies {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::RemoteError;
+    use crate::error::{RemoteError, TlsFailure};
 
     const NOT_SENT: (u16, &str) = (0, "");
     const LOST: (u16, &str) = (502, "");
@@ -234,9 +235,16 @@ mod tests {
             endpoint: String::new(),
             source: "refused".into(),
         };
-        let next = [limits::DEADLINE, Duration::ZERO]
-            .map(|left| copies.failed(&refused, &RetryPolicy::default(), false, left, 1.0));
-        assert_eq!(next, [Next::RepeatAfter(limits::BACKOFF_MAX), Next::Fail]);
+        let portal = Error::Tls {
+            endpoint: String::new(),
+            reason: TlsFailure::WrongName,
+            source: "not valid".into(),
+        };
+        for error in [refused, portal] {
+            let next = [limits::DEADLINE, Duration::ZERO]
+                .map(|left| copies.failed(&error, &RetryPolicy::default(), false, left, 1.0));
+            assert_eq!(next, [Next::RepeatAfter(limits::BACKOFF_MAX), Next::Fail]);
+        }
     }
 
     #[test]

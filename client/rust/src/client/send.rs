@@ -3,7 +3,7 @@
 use crate::call::{CAUSALITY_TOKEN, Call};
 use crate::client::K2vClient;
 use crate::endpoint_pool::{ChosenEndpoint, Endpoint};
-use crate::error::{Error, FailedCondition, InvalidResponse, RemoteError};
+use crate::error::{Error, FailedCondition, InvalidResponse, RemoteError, TlsFailure};
 use crate::http_client::HttpClient;
 use crate::item::{Item, Value, parse_values};
 use crate::retry::{Attempts, Safety, Verdict};
@@ -19,10 +19,12 @@ use http::{HeaderMap, HeaderName, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy;
+use rustls::CertificateError;
 use serde::Deserialize;
 use std::error::Error as StdError;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// A copy of `ETag`, which proxies change when they compress, and may add to any answer.
 const ETAG: HeaderName = HeaderName::from_static("x-troupe-etag");
@@ -68,25 +70,22 @@ impl K2vClient {
         };
         // A later attempt that fails does not undo an earlier one.
         let mut may_be_applied = false;
-        let started = Instant::now();
+        // The first wait in line does not count.
+        let mut started: Option<Instant> = None;
         let mut throttle = Throttle::of_call(policy);
 
         loop {
             let may_fail_over = attempts.made + 1 < policy.attempts_max;
-            let (error, failure) = match self.endpoint_for(call).await {
-                Ok(chosen) => match self
-                    .attempt(chosen, call, timeout, may_fail_over, attempts.made)
-                    .await
-                {
-                    Ok(answer) => return Ok(answer),
-                    Err(error) => {
-                        attempts.elsewhere = self.inner.endpoints.has_other(&chosen);
-                        may_be_applied |=
-                            call.safety != Safety::Read && error.leaves_outcome_open();
-                        let failure = error.failure();
-                        (error, failure)
-                    }
-                },
+            let attempt = self.attempt_in_line(call, timeout, may_fail_over, attempts.made);
+            let (error, failure) = match attempt.await {
+                Ok((_, Ok(answer))) => return Ok(answer),
+                Ok((chosen, Err(error))) => {
+                    started.get_or_insert(chosen.since);
+                    attempts.elsewhere = self.inner.endpoints.has_other(&chosen);
+                    may_be_applied |= call.safety != Safety::Read && error.leaves_outcome_open();
+                    let failure = error.failure();
+                    (error, failure)
+                }
                 Err(error) => {
                     attempts.elsewhere = false;
                     let failure = error.failure().before_sending();
@@ -95,7 +94,8 @@ impl K2vClient {
             };
 
             // A 429 that is waited out does not count as an attempt.
-            let Err(error) = throttle.wait_out(error, started.elapsed()).await else {
+            let elapsed = started.map_or(Duration::ZERO, |since| since.elapsed());
+            let Err(error) = throttle.wait_out(error, elapsed).await else {
                 continue;
             };
             attempts.made += 1;
@@ -234,7 +234,7 @@ impl K2vClient {
     ) -> Result<Response<Incoming>, Error> {
         let request = self.signed_for(chosen.endpoint, call, self.now())?;
         let response = http.send(request).await;
-        let response = response.map_err(|error| transport_error(chosen.endpoint, error))?;
+        let response = response.map_err(|error| self.transport_error(chosen.endpoint, error))?;
 
         let bytes_max = match (response.status(), content_type(response.headers())) {
             (StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED, _)
@@ -263,6 +263,29 @@ impl K2vClient {
         Err(remote.into())
     }
 
+    fn transport_error(&self, endpoint: &Endpoint, error: legacy::Error) -> Error {
+        // Once a node has answered, bytes that are not HTTP may be a damaged answer.
+        let may_expect_tls = !endpoint.is_tls && !self.inner.was_answered.load(Ordering::Relaxed);
+        let reason = if error.is_connect() {
+            cause_of(&error).map(tls_failure)
+        } else if may_expect_tls && cause_of(&error).is_some_and(is_not_http) {
+            Some(TlsFailure::TlsExpected)
+        } else {
+            return Error::Disconnected(error.into(), None);
+        };
+
+        let endpoint = endpoint.as_str().to_owned();
+        let source = error.into();
+        match reason {
+            Some(reason) => Error::Tls {
+                endpoint,
+                reason,
+                source,
+            },
+            None => Error::Connect { endpoint, source },
+        }
+    }
+
     /// Learns from the head of an answer that is known to be a node's.
     fn observe_node(&self, chosen: ChosenEndpoint<'_>, headers: &HeaderMap) {
         self.inner.endpoints.record_activity(&chosen);
@@ -282,23 +305,6 @@ pub(super) async fn within<T>(
     tokio::time::timeout(after, step)
         .await
         .unwrap_or(Err(Error::Timeout { after }))
-}
-
-fn transport_error(endpoint: &Endpoint, error: legacy::Error) -> Error {
-    let endpoint = endpoint.as_str().to_owned();
-    if !error.is_connect() {
-        Error::Disconnected(error.into(), None)
-    } else if is_caused_by_tls(&error) {
-        Error::Tls {
-            endpoint,
-            source: error.into(),
-        }
-    } else {
-        Error::Connect {
-            endpoint,
-            source: error.into(),
-        }
-    }
 }
 
 impl CallResponse {
@@ -467,12 +473,38 @@ fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteE
     }
 }
 
-/// Whether TLS refused the peer. An I/O error exposes its inner error only through `get_ref`.
-fn is_caused_by_tls(error: &legacy::Error) -> bool {
+/// Whether an answer does not even begin like HTTP. hyper reveals that only in its message.
+fn is_not_http(error: &hyper::Error) -> bool {
+    error.is_parse() && error.to_string().contains("HTTP version")
+}
+
+fn tls_failure(error: &rustls::Error) -> TlsFailure {
+    let refusal = match error {
+        rustls::Error::InvalidCertificate(refusal) => refusal,
+        rustls::Error::InvalidMessage(_) => return TlsFailure::NoTls,
+        _ => return TlsFailure::Other,
+    };
+    match refusal {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            TlsFailure::UnknownAuthority
+        }
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            TlsFailure::WrongName
+        }
+        // rustls has no variant for it.
+        CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
+            TlsFailure::AuthorityAsServer
+        }
+        _ => TlsFailure::Other,
+    }
+}
+
+/// The first cause of the type `E`. An I/O error exposes its inner error only through `get_ref`.
+fn cause_of<E: StdError + 'static>(error: &legacy::Error) -> Option<&E> {
     let mut cause: Option<&(dyn StdError + 'static)> = error.source();
     while let Some(error) = cause {
-        if error.is::<rustls::Error>() {
-            return true;
+        if let Some(found) = error.downcast_ref() {
+            return Some(found);
         }
         cause = match error
             .downcast_ref::<std::io::Error>()
@@ -482,5 +514,5 @@ fn is_caused_by_tls(error: &legacy::Error) -> bool {
             None => error.source(),
         };
     }
-    false
+    None
 }

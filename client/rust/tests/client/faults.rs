@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
 use futures_util::future::join_all;
+use futures_util::{FutureExt, TryStreamExt};
 use k2v_client::{
     BatchDelete, Bucket, CausalityToken, Error, K2vClient, KeyRange, Lock, PollRange, Queue,
     RepeatWrites, RetryPolicy, limits,
@@ -399,4 +399,20 @@ async fn polls_that_are_not_read_stop_no_other_on_their_http_2_connection() {
             .unwrap()
             .is_some()
     );
+}
+
+#[tokio::test]
+async fn calls_that_are_no_longer_polled_do_not_block_the_line() {
+    let server = Server::start().await;
+    let bucket = server.bucket();
+    bucket.insert_item("p", "s", "v", None).await.unwrap();
+
+    let mut reads: Vec<_> = (0..=limits::CALLS_MAX)
+        .map(|_| Box::pin(bucket.read_item("p", "s")))
+        .collect();
+    for read in &mut reads {
+        assert!(read.now_or_never().is_none());
+    }
+    let next = tokio::time::timeout(Duration::from_secs(180), bucket.read_item("p", "s"));
+    next.await.unwrap().unwrap();
 }

@@ -3,8 +3,8 @@
 use std::error::Error as _;
 use std::sync::Arc;
 
-use k2v_client::{Bucket, Error, InvalidArgument, K2vClient, RetryPolicy};
-use rcgen::{CertifiedKey, generate_simple_self_signed};
+use k2v_client::{Bucket, Error, InvalidArgument, K2vClient, RetryPolicy, TlsFailure};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::TlsAcceptor;
@@ -13,8 +13,15 @@ use crate::server::{BUCKET, KEY, REGION, SECRET, Server};
 
 /// A server for `127.0.0.1` that offers these protocols, and its certificate as PEM.
 async fn start(protocols: &[&[u8]]) -> (Server, String) {
-    let CertifiedKey { cert, signing_key } =
-        generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    start_as("127.0.0.1", IsCa::NoCa, protocols).await
+}
+
+async fn start_as(name: &str, is_ca: IsCa, protocols: &[&[u8]]) -> (Server, String) {
+    let signing_key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+    params.is_ca = is_ca;
+    let cert = params.self_signed(&signing_key).unwrap();
+
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
@@ -73,6 +80,22 @@ async fn an_unknown_certificate_is_not_trusted_and_nothing_is_sent() {
     assert!(matches!(error, Error::Tls { .. }), "{error:?}");
     assert!(error.source().is_some());
     assert!(server.arrived().is_empty());
+}
+
+#[tokio::test]
+async fn a_trusted_certificate_that_cannot_serve_is_refused_with_its_flaw() {
+    let authority = IsCa::Ca(BasicConstraints::Unconstrained);
+    for (name, is_ca, flaw) in [
+        ("127.0.0.1", authority, TlsFailure::AuthorityAsServer),
+        ("elsewhere", IsCa::NoCa, TlsFailure::WrongName),
+    ] {
+        let (server, certificate) = start_as(name, is_ca, &[]).await;
+        let read = bucket(&server, &certificate).read_item("p", "s").await;
+        assert!(
+            matches!(read, Err(Error::Tls { reason, .. }) if reason == flaw),
+            "{read:?}"
+        );
+    }
 }
 
 #[tokio::test]
