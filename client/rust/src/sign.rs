@@ -2,18 +2,22 @@
 //!
 //! The signature covers `host`, every `x-amz-*` and `x-garage-*` header, and the digest of the
 //! payload. The canonical URI is the path as sent, percent-encoded once more and never normalised.
+//!
+//! `aws-sigv4` can sign these requests, and the tests compare with it. It is not used here, because
+//! it would add the AWS SDK's runtime crates to the build of every program that uses this client.
 
 use crate::error::InvalidArgument;
-use crate::expiry::{unix_seconds, whole_seconds};
+use crate::expiry::whole_seconds;
 use crate::limits;
 use crate::percent::{encode_path_again, encoded};
 use hmac::{Hmac, KeyInit, Mac};
 use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 use std::fmt;
 use std::sync::OnceLock;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SERVICE: &str = "k2v";
@@ -233,15 +237,7 @@ fn collapsed(value: &HeaderValue) -> String {
 }
 
 fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
-    // RFC 2104: a key is padded to one block, and a longer one is hashed first. Doing that here
-    // makes the constructor infallible.
-    let mut block_key = [0; 64];
-    if key.len() <= block_key.len() {
-        block_key[..key.len()].copy_from_slice(key);
-    } else {
-        block_key[..32].copy_from_slice(&Sha256::digest(key));
-    }
-    let mut mac = Hmac::<Sha256>::new(&block_key.into());
+    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes a key of any length");
     mac.update(message);
     mac.finalize().into_bytes().into()
 }
@@ -252,42 +248,13 @@ fn header_value(text: &str) -> Result<HeaderValue, InvalidArgument> {
 
 /// A moment in UTC, in SigV4's format: `20150830T123600Z`.
 fn timestamp(now: SystemTime) -> String {
-    let seconds = unix_seconds(now);
-    let (year, month, day) = civil_from_days(seconds / 86_400);
-    let hour = seconds / 3_600 % 24;
-    let minute = seconds / 60 % 60;
-    let second = seconds % 60;
-    format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
-}
-
-/// Year, month and day of a count of days since 1970-01-01.
-///
-/// The calendar repeats every 400 years (146,097 days). Counting years from March puts the leap day
-/// last, so the months before any month have (153 m + 2) / 5 days.
-fn civil_from_days(days_since_1970: u64) -> (u64, u64, u64) {
-    const DAYS_0000_03_01_TO_1970: u64 = 719_468;
-    let days = days_since_1970 + DAYS_0000_03_01_TO_1970;
-    let era = days / 146_097;
-    let day_of_era = days % 146_097;
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 {
-        month_from_march + 3
-    } else {
-        month_from_march - 9
-    };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    (year, month, day)
+    let now = Timestamp::try_from(now.max(UNIX_EPOCH)).unwrap_or(Timestamp::MAX);
+    now.strftime("%Y%m%dT%H%M%SZ").to_string()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
-    use std::time::UNIX_EPOCH;
 
     fn check_date(seconds: u64, expected: &str) {
         let now = UNIX_EPOCH + Duration::from_secs(seconds);
@@ -356,17 +323,5 @@ mod tests {
         assert!(
             refused.starts_with("the secret of the access key holds") && !refused.contains("hush")
         );
-    }
-
-    proptest! {
-        #[test]
-        fn a_day_later_is_the_next_calendar_day(days in 0_u64..200_000) {
-            let (year, month, day) = civil_from_days(days);
-            let next = civil_from_days(days + 1);
-            let is_next_day = next == (year, month, day + 1)
-                || (day >= 28 && next == (year, month + 1, 1))
-                || (month == 12 && day == 31 && next == (year + 1, 1, 1));
-            prop_assert!(is_next_day, "{:?} then {:?}", (year, month, day), next);
-        }
     }
 }

@@ -1,4 +1,6 @@
 //! The connection URL. `tests/vectors/urls.json` has the examples that all clients share.
+//!
+//! It is split by hand, because `url` and `http::Uri` refuse a list of hosts with ports.
 
 use crate::endpoint_pool::Endpoint;
 use crate::error::InvalidArgument;

@@ -1,5 +1,7 @@
 //! Tables. The first rows determine the column widths and later rows are streamed, so memory does
 //! not grow with a listing.
+//!
+//! That rules out `comfy-table`, which needs all rows at once. Nor can it cut a key in the middle.
 
 use super::out::Out;
 use super::style;

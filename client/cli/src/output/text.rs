@@ -3,7 +3,7 @@
 use k2v_client::Value;
 use std::borrow::Cow;
 use std::fmt::Write;
-use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+use unicode_width::UnicodeWidthChar;
 
 /// Escapes every control character. Keys and values are untrusted: printed raw, they could move the
 /// cursor, hide lines or rename the window.
@@ -151,28 +151,17 @@ pub(crate) fn preview(value: &Value) -> String {
 
 /// Wraps a text between words to at most `width` columns, keeping its line breaks.
 pub(crate) fn wrap(text: &str, width: Option<usize>) -> Vec<String> {
-    let width = width.unwrap_or(usize::MAX);
-    let mut lines: Vec<String> = Vec::new();
-    for paragraph in text.split('\n') {
-        // Spaces at the start of a line are part of its first word.
-        let words = paragraph.trim_start_matches(' ');
-        let mut line = " ".repeat(paragraph.len() - words.len());
-        let mut is_first = true;
-        for word in words.split(' ') {
-            let fits = line.width() + 1 + word.width() <= width;
-            match (is_first, fits) {
-                (true, _) => line.push_str(word),
-                (false, true) => line.extend([" ", word]),
-                (false, false) => lines.push(std::mem::replace(&mut line, word.to_owned())),
-            }
-            is_first = false;
-        }
-        lines.push(line);
-    }
-    lines
+    // An option or a URL stays whole, so that it can be copied.
+    let options = textwrap::Options::new(width.unwrap_or(usize::MAX))
+        .break_words(false)
+        .word_splitter(textwrap::WordSplitter::NoHyphenation);
+    textwrap::wrap(text, options)
+        .into_iter()
+        .map(Cow::into_owned)
+        .collect()
 }
 
-/// Formats a number of bytes with a binary unit.
+/// Formats a number of bytes with a binary unit. It rounds down, unlike `bytesize`.
 pub(crate) fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if count < 1024 {
@@ -304,6 +293,7 @@ mod tests {
             wrap("a:\n  1: x  y\n\nb", Some(80)),
             ["a:", "  1: x  y", "", "b"]
         );
+        assert_eq!(wrap("use --ca-file", Some(9)), ["use", "--ca-file"]);
         assert_eq!(wrap("one two", None), ["one two"]);
     }
 
