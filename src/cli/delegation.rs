@@ -4,10 +4,9 @@
 use super::client::Client;
 use super::error::CliError;
 use super::expiration::time_from_now;
-use super::key::with_secret;
 use super::limit_args::LimitArgs;
 use super::report::Report;
-use super::search::{find_bucket, find_key};
+use super::search::{find_bucket, find_key, find_key_with_secret};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
@@ -53,7 +52,7 @@ pub(super) struct DelegateArgs {
 
 /// The text form sets the variables that clients read. The short form is `id:secret:token`.
 pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliError> {
-    let key = with_secret(client, &args.scope.key).await?;
+    let key = find_key_with_secret(client, &args.scope.key).await?;
     let id = &key.access_key_id;
     let cannot = |reason| CliError::CannotDelegate {
         key: id.clone(),

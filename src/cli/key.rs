@@ -6,7 +6,7 @@ use super::error::CliError;
 use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text};
 use super::limit_args::LimitArgs;
 use super::report::{Report, confirm, fields, table};
-use super::search::find_key;
+use super::search::{find_key, find_key_with_secret};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use k2v_client::ConnectionUrl;
@@ -149,14 +149,14 @@ pub(super) async fn run(
             secret_key: true,
             ..
         } => {
-            let key = with_secret(client, &key).await?;
+            let key = find_key_with_secret(client, &key).await?;
             Ok(bare(&key.secret_access_key.unwrap_or_default()))
         }
         KeyCommand::Info {
             key,
             show_secret: true,
             ..
-        } => Ok(show(&with_secret(client, &key).await?)),
+        } => Ok(show(&find_key_with_secret(client, &key).await?)),
         KeyCommand::Info { key, .. } => Ok(show(&find_key(client, &key).await?)),
         KeyCommand::ExportEnv { key } => export_env(client, &key).await,
         KeyCommand::Create(args) => {
@@ -235,25 +235,13 @@ async fn list(client: &Client) -> Result<Report, CliError> {
     ))
 }
 
-pub(super) async fn with_secret(
-    client: &Client,
-    search: &str,
-) -> Result<GetKeyInfoResponse, CliError> {
-    Ok(client
-        .get(
-            "GetKeyInfo",
-            &[("search", search), ("showSecretKey", "true")],
-        )
-        .await?)
-}
-
 fn bare(text: &str) -> Report {
     Report::new(&text, text).short(text)
 }
 
 /// Garage prints `AWS_DEFAULT_REGION`, and Troupe's clients read `AWS_REGION`.
 async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
-    let key = with_secret(client, search).await?;
+    let key = find_key_with_secret(client, search).await?;
     let own: MultiResponse<LocalGetNodeInfoResponse> = client.get("GetNodeInfo", &[]).await?;
     let node = own
         .success

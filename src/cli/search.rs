@@ -19,3 +19,16 @@ pub(super) async fn find_key(
 ) -> Result<GetKeyInfoResponse, CliError> {
     Ok(client.get("GetKeyInfo", &[("search", search)]).await?)
 }
+
+/// Like [`find_key`], and the answer includes the secret.
+pub(super) async fn find_key_with_secret(
+    client: &Client,
+    search: &str,
+) -> Result<GetKeyInfoResponse, CliError> {
+    Ok(client
+        .get(
+            "GetKeyInfo",
+            &[("search", search), ("showSecretKey", "true")],
+        )
+        .await?)
+}

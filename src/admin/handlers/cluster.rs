@@ -1,4 +1,5 @@
-use super::layout::{assigned, shard_bytes};
+use super::layout::assigned;
+use super::layout_statistics::shard_bytes;
 use crate::audit::FAILED_NODES;
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;

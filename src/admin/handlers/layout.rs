@@ -1,4 +1,5 @@
-use super::{down_nodes, layout_statistics};
+use super::down_nodes;
+use super::layout_statistics::{self, shard_bytes};
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
@@ -485,13 +486,4 @@ fn explain(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
         .filter(|node| !version.roles.contains_key(node));
     lines.extend(removed.map(|node| rotation_advice(&node.to_string())));
     lines
-}
-
-/// The size that a shard can reach before the first node is full, if all shards grow equally.
-pub(super) fn shard_bytes(version: &LayoutVersion) -> u64 {
-    let of_node = |(node, role): (&NodeId, &NodeRole)| {
-        let shards = version.assignment.shards_on(*node) as u64;
-        role.capacity_bytes?.checked_div(shards)
-    };
-    version.roles.iter().filter_map(of_node).min().unwrap_or(0)
 }

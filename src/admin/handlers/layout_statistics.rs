@@ -1,11 +1,10 @@
 //! The statistics of a layout version, in the form of Garage's admin API.
 
-use super::layout::shard_bytes;
 use crate::model::{ComputationStat, ComputationStatNode, ComputationStatZone};
 use std::collections::BTreeMap;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
-use troupe_control::layout::LayoutVersion;
+use troupe_control::layout::{LayoutVersion, NodeRole};
 
 /// A smaller shard suggests that a capacity was given without its unit.
 const LOW_SHARD_BYTES: u64 = 1000;
@@ -88,4 +87,13 @@ fn of_node(
 
 fn sum<T>(parts: &[T], number: impl Fn(&T) -> u64) -> u64 {
     parts.iter().map(number).fold(0, u64::saturating_add)
+}
+
+/// The size that a shard can reach before the first node is full, if all shards grow equally.
+pub(super) fn shard_bytes(version: &LayoutVersion) -> u64 {
+    let of_node = |(node, role): (&NodeId, &NodeRole)| {
+        let shards = version.assignment.shards_on(*node) as u64;
+        role.capacity_bytes?.checked_div(shards)
+    };
+    version.roles.iter().filter_map(of_node).min().unwrap_or(0)
 }
