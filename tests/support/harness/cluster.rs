@@ -169,6 +169,8 @@ impl Cluster {
             .expect("the node is not running");
         let mut node = Node::server_unawaited(home, &config, &[], &self.environment);
         node.credentials = self.credentials.clone();
+        let admin = format!("http://{admin_addr}");
+        node.exports.insert("ADMIN_ENDPOINT".to_owned(), admin);
         self.members[at].node = Some(node);
     }
 
@@ -192,8 +194,6 @@ impl Cluster {
     pub fn lend(mut self, at: usize) -> Node {
         let mut node = self.members[at].node.take().expect("the node is running");
         node.credentials = self.credentials.clone();
-        let admin = format!("http://{}", self.members[at].admin_addr);
-        node.exports.insert("ADMIN_ENDPOINT".to_owned(), admin);
         node.home.others = Some(Box::new(Lender { cluster: self, at }));
         node
     }
