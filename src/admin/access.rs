@@ -224,6 +224,15 @@ pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
+/// Whether a K2V client has come to the wrong port. Its path alone does not show that, because a
+/// bucket may be called `metrics` or `console`.
+pub(super) fn is_signed_for_k2v(headers: &HeaderMap) -> bool {
+    let authorization = headers
+        .get(AUTHORIZATION)
+        .and_then(|value| value.to_str().ok());
+    authorization.is_some_and(|value| value.contains("/k2v/aws4_request"))
+}
+
 /// Compares hashes, so that timing reveals nothing about the token, not even its length.
 fn same(expected: &str, given: &str) -> bool {
     Sha256::digest(expected)

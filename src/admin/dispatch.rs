@@ -1,6 +1,6 @@
 //! One request from its head to its handler.
 
-use super::access::{Audience, Caller, ListenerAuth, Login, bearer};
+use super::access::{Audience, Caller, ListenerAuth, Login, bearer, is_signed_for_k2v};
 use super::call::AdminCall;
 use super::endpoint::{Endpoint, SuccessResponse};
 use super::error::{AdminError, AdminResult};
@@ -66,7 +66,7 @@ async fn answer(
 }
 
 async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -> AdminResult {
-    let endpoint = handlers::by_path(request.path()).ok_or(AdminError::UnknownEndpoint)?;
+    let endpoint = endpoint_of(request.head())?;
     let token = bearer(request.headers()).filter(|_| !admin.tokens.is_open_to(endpoint.audience));
     if endpoint.audience != Audience::Probes {
         admin.screen(request, token).await?;
@@ -143,15 +143,18 @@ pub(super) async fn execute(
     answer
 }
 
+fn endpoint_of(head: &RequestHead) -> Result<&'static Endpoint, AdminError> {
+    handlers::by_path(head.uri.path())
+        .filter(|_| !is_signed_for_k2v(&head.headers))
+        .ok_or(AdminError::UnknownEndpoint)
+}
+
 /// Runs all checks that do not need the body.
 fn admit(admin: &Admin, head: &RequestHead) -> Result<(&'static Endpoint, Caller), AdminError> {
     let RequestHead {
-        method,
-        uri,
-        headers,
-        ..
+        method, headers, ..
     } = head;
-    let endpoint = handlers::by_path(uri.path()).ok_or(AdminError::UnknownEndpoint)?;
+    let endpoint = endpoint_of(head)?;
     let caller = admin.authorise(endpoint.name, endpoint.audience, headers)?;
     // Load balancers probe with HEAD instead of GET.
     let is_head = method == Method::HEAD && endpoint.method == Method::GET;

@@ -105,7 +105,9 @@ pub(super) enum AdminError {
         "this node has no console, because it has no admin port: set `api_bind_addr` in section [admin]"
     )]
     NoConsole,
-    #[error("there is no such call in this API")]
+    #[error(
+        "this is the admin API, which has no such call: a K2V client needs the port of the K2V API, usually 3904"
+    )]
     UnknownEndpoint,
     #[error("{endpoint} requires the method {method}")]
     Method {

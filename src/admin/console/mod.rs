@@ -23,6 +23,8 @@ pub use items::ConsoleItems;
 pub use session::Console;
 
 use crate::CallFailure;
+use crate::access::is_signed_for_k2v;
+use actix_web::guard::fn_guard;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -39,6 +41,9 @@ impl Console {
     pub fn configure(&self, app: &mut web::ServiceConfig) {
         app.service(
             web::scope(ROOT)
+                .guard(fn_guard(|request| {
+                    !is_signed_for_k2v(request.head().headers())
+                }))
                 .app_data(web::Data::new(self.clone()))
                 .default_service(web::to(answer)),
         );
