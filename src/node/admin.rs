@@ -152,6 +152,7 @@ impl AdminServers {
 
         let listener = Listener {
             name: "admin API",
+            region: self.api.identity.region.as_str().into(),
             bound,
             certificate,
             workers: Some(WORKERS),

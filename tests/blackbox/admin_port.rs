@@ -1,7 +1,7 @@
 //! The admin port against guessers and foreign pages, and tokens that create tokens.
 
 use serde_json::{Value, json};
-use troupe_harness::{Connection, Home, Node, Request, Response};
+use troupe_harness::{Client, Connection, Home, Node, Request, Response, check_error};
 
 pub(crate) fn send(node: &Node, request: &Request) -> Response {
     Connection::open_at(node.admin_addr())
@@ -237,4 +237,46 @@ fn slow_probes_outlast_a_flood_of_unfinished_requests_from_their_own_address() {
         send(&node, &probe).expect(200);
     }
     slow.call(&probe).unwrap().expect(200);
+}
+
+#[test]
+fn probes_outlast_a_burst_of_probes_whose_bodies_never_come() {
+    let node = Node::dev();
+    let probe = Request::new("GET", "/livez", "").with("host", "node");
+    let stall = |_| {
+        let mut connection = Connection::open_at(node.admin_addr()).unwrap();
+        let head = b"GET /livez HTTP/1.1\r\nhost: node\r\ncontent-length: 9\r\n\r\n";
+        connection.send(head).unwrap();
+        connection
+    };
+
+    // The node finds more connections at once than the port has places.
+    node.signal("STOP");
+    let mut probes = Vec::new();
+    let mut flood = Vec::new();
+    for _ in 0..30 {
+        probes.push(Connection::sending(node.admin_addr(), &probe));
+        flood.extend((0..10).map(stall));
+    }
+    node.signal("CONT");
+
+    for mut probe in probes {
+        probe.receive().unwrap().expect(200);
+    }
+}
+
+#[test]
+fn a_k2v_client_is_told_which_api_this_is_whatever_its_bucket_is_called() {
+    let node = Node::dev();
+    for bucket in ["data", "health", "metrics", "check", "console"] {
+        let client = Client::new(node.addr, node.credentials.clone(), bucket);
+        for request in [
+            client.request("GET", None, &[]),
+            client.request("POST", None, &[]),
+            client.request("GET", Some("pk"), &[("sort_key", "sk")]),
+        ] {
+            let answer = send(&node, &client.sign(request));
+            assert!(check_error(&answer, 404, "InvalidRequest").contains("the admin API"));
+        }
+    }
 }

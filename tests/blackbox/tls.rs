@@ -11,8 +11,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use troupe_harness::tls::{Signed, Tls, call, client_config, connect};
 use troupe_harness::{
-    BUCKET, Client, Config, Home, KEY, Node, PROVISIONED, Request, Response, bystander, flood,
-    free_address, wait_until,
+    BUCKET, Client, Config, Connection, Home, KEY, Node, PROVISIONED, Request, Response, bystander,
+    check_error, flood, free_address, wait_until,
 };
 
 fn get(connection: &mut Tls, path: &str) -> Response {
@@ -168,6 +168,24 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
     );
     get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
     get(&mut open, "/livez").expect(200);
+}
+
+#[test]
+fn plain_http_is_refused_with_the_advice_to_use_https() {
+    let signed = Signed::new();
+    let secure = Secure::start(&signed, "");
+    let client = secure.client();
+    let put = client.sign(client.put_request("pk", "sk", None, vec![1; 10_000]));
+    let requests = [put.to_bytes(), put.with("expect", "100-continue").head()];
+
+    for port in [secure.k2v, secure.admin] {
+        for request in &requests {
+            let mut connection = Connection::open_at(port).unwrap();
+            connection.send(request).unwrap();
+            let answer = connection.receive().unwrap();
+            assert!(check_error(&answer, 400, "InvalidRequest").contains("use https://"));
+        }
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::limits::{
     HANDSHAKE_BURST, HANDSHAKE_QUEUES, HANDSHAKE_TIME_DIVISOR, WORKERS_PER_HANDSHAKE_THREAD,
 };
 use super::link::ClientLink;
+use super::plain_http;
 use super::shedding::ClientNetwork;
 use super::tls::Certificate;
 use std::future::poll_fn;
@@ -31,6 +32,14 @@ pub(super) struct Handshakes {
     threads: Vec<HandshakeThread>,
 }
 
+/// How a client has opened its connection.
+pub(super) enum Opening {
+    /// Boxed, or the connection's task would reserve memory for several copies of the TLS state.
+    Tls(Box<TlsStream<TcpStream>>),
+    /// With a request instead of a handshake. Nothing of it was read.
+    PlainHttp(TcpStream),
+}
+
 impl Handshakes {
     /// Starts the threads for a listener with `workers` workers; `None` means one per core.
     pub(super) fn start(
@@ -48,11 +57,7 @@ impl Handshakes {
     }
 
     /// Completes the handshake of a connection, unless the connection is closed first.
-    pub(super) async fn secure(
-        &self,
-        tcp: TcpStream,
-        link: &ClientLink,
-    ) -> io::Result<TlsStream<TcpStream>> {
+    pub(super) async fn secure(&self, tcp: TcpStream, link: &ClientLink) -> io::Result<Opening> {
         let cut = poll_fn(|context| link.wake_later(context).map_or(Poll::Pending, Poll::Ready));
         tokio::select! {
             secured = self.accept(tcp, link) => secured,
@@ -60,10 +65,15 @@ impl Handshakes {
         }
     }
 
-    async fn accept(&self, tcp: TcpStream, link: &ClientLink) -> io::Result<TlsStream<TcpStream>> {
-        if tcp.peek(&mut [0]).await? == 0 {
+    async fn accept(&self, tcp: TcpStream, link: &ClientLink) -> io::Result<Opening> {
+        let mut first = [0];
+        if tcp.peek(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+        if plain_http::begins_request(first[0]) {
+            return Ok(Opening::PlainHttp(tcp));
+        }
+
         link.with(ConnectionCore::begin_handshake);
         let thread = &self.threads[rand::random_range(..self.threads.len())];
         // Dropping the set ends the task, which closes the socket.
@@ -72,7 +82,8 @@ impl Handshakes {
             Arc::clone(&thread.scheduler).run(link.source, self.certificate.accept(tcp)),
             &thread.runtime,
         );
-        task.join_next().await.ok_or(io::ErrorKind::Interrupted)??
+        let secured = task.join_next().await.ok_or(io::ErrorKind::Interrupted)??;
+        Ok(Opening::Tls(Box::new(secured?)))
     }
 }
 

@@ -14,10 +14,6 @@ pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
 /// twice that until it is closed.
 pub(super) const PARSED_AT_ONCE_BYTES_MAX: usize = 31 << 10;
 
-/// Bytes of a new connection in which the end of a head is looked for: more than a health probe
-/// has.
-pub(super) const PEEK_BYTES: usize = 1024;
-
 /// Idle connections are closed after this time.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(75);
 

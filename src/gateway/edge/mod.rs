@@ -28,6 +28,7 @@ mod handshakes;
 pub mod http2;
 pub mod limits;
 mod link;
+mod plain_http;
 mod registry;
 mod request;
 mod server;
@@ -41,7 +42,6 @@ pub use capacity::{
     check as check_descriptors,
 };
 pub(crate) use claim::RequestHandle;
-pub use connection::HeadProgress;
 pub(crate) use link::Credential;
 pub use registry::Registry;
 pub(crate) use request::handle;

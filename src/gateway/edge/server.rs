@@ -2,14 +2,14 @@
 
 use super::bound_socket::BoundSocket;
 use super::capacity::Capacity;
-use super::connection::HeadProgress;
-use super::handshakes::Handshakes;
+use super::handshakes::{Handshakes, Opening};
 use super::http2::{self, WorkerServices};
-use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT, PEEK_BYTES};
+use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT};
 use super::link::ClientLink;
+use super::plain_http;
 use super::registry::Registry;
 use super::request::InProgress;
-use super::stream::{Stream, ends_of_heads};
+use super::stream::Stream;
 use super::tls::{Certificate, HTTP2};
 use crate::watchdog::{Beats, HTTP_WORKER};
 use actix_http::error::DispatchError;
@@ -19,14 +19,14 @@ use actix_http::{
 };
 use actix_server::{GracefulShutdownSignal, Server, ServerBuilder};
 use actix_service::{
-    IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, apply_fn_factory, fn_factory,
-    fn_service, map_config,
+    IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, apply_fn_factory, boxed,
+    fn_factory, fn_service, map_config,
 };
-use actix_web::Error;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{AppConfig, ServiceResponse};
 use actix_web::http::StatusCode;
 use actix_web::rt::net::{TcpStream, UnixStream};
+use actix_web::{Error, HttpRequest, web};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use socket2::{SockRef, TcpKeepalive};
@@ -50,6 +50,8 @@ const WORKERS_MAX: usize = 512;
 pub struct Listener {
     /// Its name in the log.
     pub name: &'static str,
+    /// The region that its errors name.
+    pub region: Arc<str>,
     pub bound: BoundSocket,
     /// The certificate, if the TCP port uses TLS.
     pub certificate: Option<Arc<Certificate>>,
@@ -84,6 +86,7 @@ where
 {
     let Listener {
         name,
+        region,
         bound,
         certificate,
         workers,
@@ -125,11 +128,12 @@ where
                 let check_expect = check_expect.clone();
                 let stopping = stopping.clone();
                 let admission = admission.clone();
+                let region = Arc::clone(&region);
                 server = match handshakes.clone() {
                     None => server.listen(name, listener, move || {
                         admission
                             .clone()
-                            .service(prepare)
+                            .service(prepare_tcp)
                             .map(plain(stopping.clone()))
                             .and_then(http(app(), check_expect.clone(), stopping.clone()))
                     })?,
@@ -142,18 +146,18 @@ where
                             stopping.clone(),
                             registry,
                             handshakes,
+                            Arc::clone(&region),
                         );
-                        admission.clone().service(prepare).and_then(secured)
+                        admission.clone().service(prepare_tcp).and_then(secured)
                     })?,
                 };
             }
         }
         BoundSocket::Unix(listener) => {
             server = server.listen_uds(name, listener, move || {
-                let local = |_: &UnixStream| (None, HeadProgress::Nothing);
                 admission
                     .clone()
-                    .service(local)
+                    .service(prepare_unix)
                     .map(plain(stopping.clone()))
                     .and_then(http(app(), check_expect.clone(), stopping.clone()))
             })?;
@@ -171,11 +175,14 @@ struct Admission {
 }
 
 impl Admission {
-    /// Admits each socket to the registry. `prepare` sets the socket up and returns its source
-    /// address and what has arrived.
-    fn service<Io>(
+    /// Admits each socket to the registry. `prepare` waits until the worker has polled the socket
+    /// for events, and returns it with its source address.
+    ///
+    /// A socket is thus read in the same step in which it is admitted. A busy worker would
+    /// otherwise admit hundreds before it reads one, and shed requests that wait only for itself.
+    fn service<Io, Prepared: Future<Output = io::Result<(Io, Option<IpAddr>)>>>(
         self,
-        prepare: fn(&Io) -> (Option<IpAddr>, HeadProgress),
+        prepare: fn(Io) -> Prepared,
     ) -> impl ServiceFactory<
         Io,
         Config = (),
@@ -187,12 +194,14 @@ impl Admission {
             let Admission { registry, beats } = self.clone();
             beats.watch_this_thread(HTTP_WORKER);
             ready(Ok(fn_service(move |io: Io| {
-                let (address, head) = prepare(&io);
-                let link = registry.admit(Instant::now(), address, head);
-                ready(match link {
-                    Some(link) => Ok((io, link)),
-                    None => Err(DispatchError::Io(io::ErrorKind::ResourceBusy.into())),
-                })
+                let registry = Arc::clone(&registry);
+                async move {
+                    let (io, address) = prepare(io).await?;
+                    match registry.admit(Instant::now(), address) {
+                        Some(link) => Ok((io, link)),
+                        None => Err(DispatchError::Io(io::ErrorKind::ResourceBusy.into())),
+                    }
+                }
             })))
         })
     }
@@ -221,6 +230,7 @@ fn https<Factory, Init>(
     stopping: GracefulShutdownSignal,
     registry: Arc<Registry>,
     handshakes: Arc<Handshakes>,
+    region: Arc<str>,
 ) -> impl ServiceFactory<
     (TcpStream, Arc<ClientLink>),
     Config = (),
@@ -236,9 +246,11 @@ where
 {
     let http1 = http(app(), check_expect.clone(), stopping.clone());
     let requests = requests(app());
+    let refuser = refuse_plain_http(region, stopping.clone());
 
     fn_factory(move || {
         let http1 = http1.new_service(());
+        let refuser = refuser.new_service(());
         let app = requests.new_service(());
         let check_expect = check_expect.clone();
         let stopping = stopping.clone();
@@ -246,6 +258,7 @@ where
         let handshakes = Arc::clone(&handshakes);
         async move {
             let http1 = Rc::new(http1.await?);
+            let refuser = Rc::new(refuser.await?);
             let app = app
                 .await
                 .map_err(|error| log::error!("HTTP/2 cannot be served: {error:?}"))?;
@@ -260,11 +273,20 @@ where
                 move |(tcp, link): (TcpStream, Arc<ClientLink>)| {
                     let handshakes = Arc::clone(&handshakes);
                     let http1 = Rc::clone(&http1);
+                    let refuser = Rc::clone(&refuser);
                     let services = Rc::clone(&services);
                     async move {
                         // Boxed, or the connection's task would reserve memory for the handshake
-                        // and the TLS state for its whole lifetime.
-                        let tls = Box::new(Box::pin(handshakes.secure(tcp, &link)).await?);
+                        // for its whole lifetime.
+                        let opening = Box::pin(handshakes.secure(tcp, &link)).await?;
+                        let tls = match opening {
+                            Opening::Tls(tls) => tls,
+                            Opening::PlainHttp(tcp) => {
+                                let stream = Stream::new(tcp, link, services.stopping.clone());
+                                return refuser.call((stream, Protocol::Http1, None)).await;
+                            }
+                        };
+
                         let is_http2 = tls.get_ref().1.alpn_protocol() == Some(HTTP2);
                         let stream = Stream::new(tls, link, services.stopping.clone());
                         if is_http2 {
@@ -277,6 +299,26 @@ where
             ))
         }
     })
+}
+
+/// Serves a socket of a TLS port whose client speaks plain HTTP. No request reaches the application.
+fn refuse_plain_http(
+    region: Arc<str>,
+    stopping: GracefulShutdownSignal,
+) -> boxed::BoxServiceFactory<(), AdmittedStream<TcpStream>, (), DispatchError, ()> {
+    let refuse = move |path: &str| plain_http::refusal(&region, path);
+    let check_expect = {
+        let refuse = refuse.clone();
+        move |request: &Request| {
+            let context = context_of(request);
+            let refusal = context.enter(|| refuse(request.path()));
+            Err(named(&context, refusal.into()))
+        }
+    };
+
+    let answer = web::to(move |request: HttpRequest| ready(refuse(request.path())));
+    let app = actix_web::App::new().default_service(answer);
+    boxed::factory(http(app, check_expect, stopping))
 }
 
 /// The application, with an id for each request, and its errors converted to responses.
@@ -389,27 +431,18 @@ fn expect(
     }
 }
 
-fn prepare(stream: &TcpStream) -> (Option<IpAddr>, HeadProgress) {
-    set_dead_client_timeouts(stream);
-    (
-        stream.peer_addr().ok().map(|addr| addr.ip().to_canonical()),
-        peek(stream),
-    )
+async fn prepare_tcp(stream: TcpStream) -> io::Result<(TcpStream, Option<IpAddr>)> {
+    set_dead_client_timeouts(&stream);
+    let address = stream.peer_addr().ok().map(|addr| addr.ip().to_canonical());
+
+    // A new socket is writable at its first event, whatever the client does.
+    stream.writable().await?;
+    Ok((stream, address))
 }
 
-/// How much of a head has arrived. A busy worker admits hundreds of connections before it reads
-/// one, so the registry cannot wait for the first read.
-fn peek(stream: &TcpStream) -> HeadProgress {
-    let mut bytes = [0; PEEK_BYTES];
-    // Tokio's own socket is not ready before the worker has polled for events.
-    match SockRef::from(stream)
-        .try_clone()
-        .and_then(|socket| std::net::TcpStream::from(socket).peek(&mut bytes))
-    {
-        Ok(0) | Err(_) => HeadProgress::Nothing,
-        Ok(length) if ends_of_heads(&bytes[..length]).next().is_some() => HeadProgress::Whole,
-        Ok(_) => HeadProgress::Part,
-    }
+async fn prepare_unix(stream: UnixStream) -> io::Result<(UnixStream, Option<IpAddr>)> {
+    stream.writable().await?;
+    Ok((stream, None))
 }
 
 /// Makes the kernel close a connection whose client has vanished or reads nothing for too long.

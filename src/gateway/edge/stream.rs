@@ -179,7 +179,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
 
 /// The offsets at which a head may end: after each empty line. An empty line in a body costs only a
 /// pause.
-pub(super) fn ends_of_heads(bytes: &[u8]) -> impl Iterator<Item = usize> {
+fn ends_of_heads(bytes: &[u8]) -> impl Iterator<Item = usize> {
     let is_empty_line = |end: &usize| {
         let line = bytes[..*end].strip_suffix(b"\r").unwrap_or(&bytes[..*end]);
         line.ends_with(b"\n")

@@ -176,6 +176,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
     let closing = bound.gate()?;
     let listener = Listener {
         name: "K2V API",
+        region: config.k2v.region.as_str().into(),
         bound,
         certificate: parts.certificate,
         workers: config.http_workers.map(NonZeroUsize::get),

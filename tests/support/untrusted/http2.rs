@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use troupe_base::account::Account;
 use troupe_gateway::edge::http2::{WorkerServices, serve};
 use troupe_gateway::edge::limits::CLIENT_SILENCE;
-use troupe_gateway::edge::{Capacity, HeadProgress, Purpose, Registry, Stream, claim, requests};
+use troupe_gateway::edge::{Capacity, Purpose, Registry, Stream, claim, requests};
 
 /// Small enough that short inputs reach the share limits and shedding.
 const SLOTS: usize = 4;
@@ -33,7 +33,7 @@ pub(crate) fn serve_frames(frames: &[u8]) -> Vec<u8> {
         let capacity = Capacity::new(SLOTS);
         let registry = Registry::start(Arc::clone(&capacity), None);
         let link = registry
-            .admit(Instant::now(), None, HeadProgress::Nothing)
+            .admit(Instant::now(), None)
             .expect("all slots are free");
         let app = requests(App::new().default_service(web::to(answer)))
             .new_service(())

@@ -34,11 +34,9 @@ pub(super) enum CloseReason {
 
 /// How much of its next head a client has sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum HeadProgress {
+pub(super) enum HeadProgress {
     Nothing,
     Part,
-    /// All of it, and it waits for the server to read it.
-    Whole,
 }
 
 /// The state of one connection. This is a core: it does no I/O.
@@ -64,14 +62,14 @@ pub(super) struct ConnectionCore {
 impl ConnectionCore {
     /// A new connection starts under the deadline for a head, because connecting costs a client
     /// nothing.
-    pub(super) fn new(now: Instant, head: HeadProgress) -> ConnectionCore {
+    pub(super) fn new(now: Instant) -> ConnectionCore {
         ConnectionCore {
             phase: ConnectionPhase::Head,
             since: now,
             non_body_bytes: 0,
             ahead_bytes: 0,
             streams: None,
-            head,
+            head: HeadProgress::Nothing,
             is_body_read: true,
             keeps_alive: true,
             is_in_handshake: false,
@@ -89,6 +87,7 @@ impl ConnectionCore {
 
     pub(super) fn begin_handshake(&mut self) {
         self.is_in_handshake = true;
+        self.head = HeadProgress::Part;
     }
 
     pub(super) fn is_in_handshake(&self) -> bool {
@@ -115,7 +114,7 @@ impl ConnectionCore {
             ConnectionPhase::Head | ConnectionPhase::Leftover => {}
         }
         self.non_body_bytes += bytes;
-        self.head = self.head.max(HeadProgress::Part);
+        self.head = HeadProgress::Part;
         if self.phase == ConnectionPhase::Leftover && self.non_body_bytes > LEFTOVER_BYTES_MAX {
             self.cut(CloseReason::Leftover);
         }

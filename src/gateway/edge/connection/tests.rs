@@ -9,7 +9,7 @@ impl Fixture {
     fn begin() -> Fixture {
         let now = Instant::now();
         Fixture {
-            connection: ConnectionCore::new(now, HeadProgress::Nothing),
+            connection: ConnectionCore::new(now),
             now,
         }
     }

@@ -10,7 +10,7 @@
 //! taken when a client connects or opens an additional stream, and once a second.
 
 use super::capacity::{Capacity, Slot};
-use super::connection::{ConnectionCore, HeadProgress};
+use super::connection::ConnectionCore;
 use super::limits::{SHED_DIVISOR, SWEEP_INTERVAL, UNAUTHENTICATED_DIVISOR};
 use super::link::ClientLink;
 use super::shedding;
@@ -59,19 +59,10 @@ impl Registry {
     }
 
     /// Admits a connection; `None` if it must be refused.
-    pub fn admit(
-        &self,
-        now: Instant,
-        address: Option<IpAddr>,
-        head: HeadProgress,
-    ) -> Option<Arc<ClientLink>> {
+    pub fn admit(&self, now: Instant, address: Option<IpAddr>) -> Option<Arc<ClientLink>> {
         let mut state = self.lock();
         let slot = self.take_slot(&mut state, now)?;
-        let link = Arc::new(ClientLink::new(
-            ConnectionCore::new(now, head),
-            slot,
-            address,
-        ));
+        let link = Arc::new(ClientLink::new(ConnectionCore::new(now), slot, address));
         state.links.push(Arc::downgrade(&link));
         Some(link)
     }

@@ -14,11 +14,8 @@ struct Fixture {
 
 impl Fixture {
     fn admit(&self, after_ms: u64) -> Option<Arc<ClientLink>> {
-        self.registry.admit(
-            self.now + Duration::from_millis(after_ms),
-            None,
-            HeadProgress::Nothing,
-        )
+        self.registry
+            .admit(self.now + Duration::from_millis(after_ms), None)
     }
 }
 
@@ -43,17 +40,16 @@ async fn a_full_listener_sheds_the_stalest_connection() {
 }
 
 #[actix_rt::test]
-async fn a_flood_of_unfinished_heads_spares_a_probe_from_its_address_that_is_late_or_unread() {
+async fn a_flood_of_unfinished_heads_spares_a_probe_from_its_address_that_is_late() {
     let fixture = begin(8);
-    let admit = |ms, head| {
-        fixture
-            .registry
-            .admit(fixture.now + Duration::from_millis(ms), None, head)
-            .unwrap()
+    let unfinished = |ms| {
+        let link = fixture.admit(ms).unwrap();
+        link.with(|connection| connection.read(1, || fixture.now));
+        link
     };
-    let probes = [HeadProgress::Nothing, HeadProgress::Whole].map(|head| admit(0, head));
-    let flood: Vec<_> = (1..100).map(|ms| admit(ms, HeadProgress::Part)).collect();
-    assert!(is_cut(&flood[0]) && !probes.iter().any(|probe| is_cut(probe)));
+    let probe = fixture.admit(0).unwrap();
+    let flood: Vec<_> = (1..100).map(unfinished).collect();
+    assert!(is_cut(&flood[0]) && !is_cut(&probe));
 }
 
 #[actix_rt::test]
