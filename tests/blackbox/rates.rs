@@ -1,5 +1,5 @@
 //! Requests and bytes a second. Each node counts by itself, so these tests use one. Debts last for
-//! minutes.
+//! half a minute.
 
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;
@@ -45,7 +45,7 @@ fn a_user_in_debt_is_refused_before_its_body_also_with_fresh_credentials() {
         let answer = connection.receive().unwrap();
         assert!(check_error(&answer, 429, "SlowDown").contains("10 bytes a second"));
         assert!(
-            (2..=1000).contains(
+            (1..=30).contains(
                 &answer
                     .header("retry-after")
                     .unwrap()
@@ -58,6 +58,27 @@ fn a_user_in_debt_is_refused_before_its_body_also_with_fresh_credentials() {
 }
 
 #[test]
+fn a_batch_that_would_make_a_long_debt_is_refused_and_makes_none() {
+    let node = Node::dev();
+    let ann = delegate(
+        &node.client(),
+        &json!({ "prefix": ANN, "bytesPerSecond": 100_000, "requestsPerSecond": 5 }),
+    );
+    let batch = ann.sign(
+        ann.request("POST", None, &[])
+            .with_body(vec![b' '; 3_000_001]),
+    );
+    let mut connection = Connection::open(node.addr).unwrap();
+    connection.send(&batch.head()).unwrap();
+    let answer = connection.receive().unwrap();
+    assert!(check_error(&answer, 413, "EntityTooLarge").contains("at most 3000000 bytes"));
+
+    let answer = ann.search(&json!(vec![json!({ "partitionKey": OWN }); 1501]));
+    assert!(check_error(&answer, 400, "InvalidRequest").contains("at most 1500 elements"));
+    ann.put(OWN, "large", None, [0; 10_000]).expect(204);
+}
+
+#[test]
 fn ten_queries_of_a_batch_count_as_a_request() {
     let node = Node::dev();
     let tenants = Tenants::new(&node);
@@ -66,7 +87,7 @@ fn ten_queries_of_a_batch_count_as_a_request() {
             &tenants.master,
             &json!({ "prefix": prefix, "requestsPerSecond": 1 }),
         );
-        let queries = json!(vec![json!({ "partitionKey": prefix }); 3000]);
+        let queries = json!(vec![json!({ "partitionKey": prefix }); 1000]);
         user.call(
             user.request("POST", None, &[(call, "")])
                 .with_body(queries.to_string()),
@@ -74,7 +95,7 @@ fn ten_queries_of_a_batch_count_as_a_request() {
         .expect(200);
         let refused = probe(&user, prefix).expect(429);
         assert!(
-            (3..=301).contains(
+            (2..=30).contains(
                 &refused
                     .header("retry-after")
                     .unwrap()

@@ -1045,7 +1045,13 @@ fn delegated(bucket: &Bucket, delegation: &Delegation, endpoint: &str) -> Bucket
         &key.access_key_id,
         &key.secret_access_key,
     );
+    // The default deadline would outlast the longest debt.
+    let retry = RetryPolicy {
+        deadline: Duration::from_secs(30),
+        ..RetryPolicy::default()
+    };
     builder
+        .retry(retry)
         .session_token(&key.session_token)
         .build()
         .unwrap()

@@ -622,7 +622,8 @@ const behaviours = {
         write: true,
         ...limit,
       })
-      return fixture.open({ credentials }).partition(prefix)
+      // The default deadline would outlast the longest debt.
+      return fixture.open({ credentials, deadlineSeconds: 30 }).partition(prefix)
     }
     const fill = async (/** @type {import('troupe-k2v').Limits} */ limit) => {
       const user = await limited(limit)

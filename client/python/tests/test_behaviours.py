@@ -531,7 +531,9 @@ class Behaviours(ClusterTest):
     def test_delegated_limits_apply(self) -> None:
         def limited(**limit: Any) -> k2v.Partition:
             prefix = f"{self.key}/{limit}"
-            return self.open(key=self.kv.delegate(expires_in=600, prefix=prefix, write=True, **limit))[prefix]
+            key = self.kv.delegate(expires_in=600, prefix=prefix, write=True, **limit)
+            # The default deadline would outlast the longest debt.
+            return self.open(key=key, deadline=30)[prefix]
 
         slow = limited(requests_per_second=2)
         self.assertEqual(max(race(lambda _: slow.incr("n"))), RACERS)

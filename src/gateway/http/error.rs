@@ -167,6 +167,10 @@ pub enum ApiError {
     TooManyElements { elements_max: usize },
     #[error("a request body may have at most {bytes_max} bytes")]
     BodyTooLarge { bytes_max: usize },
+    #[error(
+        "at the rate of these credentials, a request body may have at most {bytes_max} bytes: send several"
+    )]
+    BodyBeyondRate { bytes_max: usize },
     #[error("a value may have at most {bytes_max} bytes")]
     ValueTooLarge { bytes_max: usize },
     #[error("the body came too slowly: nothing was stored")]
@@ -330,7 +334,7 @@ impl ApiError {
             | E::ConditionalBatch { .. }
             | E::TooManyElements { .. }
             | E::BodyIncomplete => INVALID,
-            E::BodyTooLarge { .. } | E::ValueTooLarge { .. } => {
+            E::BodyTooLarge { .. } | E::BodyBeyondRate { .. } | E::ValueTooLarge { .. } => {
                 (StatusCode::PAYLOAD_TOO_LARGE, "EntityTooLarge")
             }
             E::Condition { .. } => (StatusCode::NOT_IMPLEMENTED, "NotImplemented"),

@@ -390,7 +390,7 @@ impl Gateway {
     ) -> Result<(Routed<'a>, Grant), ApiError> {
         let authorised = routed.and_then(|routed| {
             let grant = routed.grant(control, requester)?;
-            self.check_length(Some(routed.call), length)?;
+            check_length(length, self.granted_body_cap(routed.call, &grant))?;
             Ok((routed, grant))
         });
         authorised.map_err(|error| throttle::refused(&self.rates, requester, control, error))
@@ -442,16 +442,8 @@ impl Gateway {
                 )?)
             }
             Authentication::Unproven(_) => {
-                self.check_length(routed.ok().map(|routed| routed.call), length)
+                check_length(length, self.body_cap(routed.ok().map(|routed| routed.call)))
             }
-        }
-    }
-
-    fn check_length(&self, call: Option<Call>, length: Option<u64>) -> Result<(), ApiError> {
-        let (bytes_max, too_large) = self.body_cap(call);
-        match length {
-            Some(length) if length > bytes_max as u64 => Err(too_large),
-            Some(_) | None => Ok(()),
         }
     }
 
@@ -517,7 +509,7 @@ impl Gateway {
         call: Call,
         grant: &Grant,
     ) -> Result<Body, ApiError> {
-        let (bytes_max, too_large) = self.body_cap(Some(call));
+        let (bytes_max, too_large) = self.granted_body_cap(call, grant);
         let mut metered = MeteredBody {
             body,
             rates: &self.rates,
@@ -529,6 +521,13 @@ impl Gateway {
             .await?;
         metered.settle()?;
         Ok(body)
+    }
+
+    /// Like [`Self::body_cap`], and within what the caller's rates allow at once.
+    fn granted_body_cap(&self, call: Call, grant: &Grant) -> (usize, ApiError) {
+        let bytes_max = grant.allowance().body_bytes_max();
+        let of_rate = (bytes_max, ApiError::BodyBeyondRate { bytes_max });
+        std::cmp::min_by_key(self.body_cap(Some(call)), of_rate, |(bytes, _)| *bytes)
     }
 
     /// `call` is `None` for an invalid route. Its body is read only to verify the signature before
@@ -706,5 +705,15 @@ impl<'a> Routed<'a> {
             }
             granted => granted,
         }
+    }
+}
+
+fn check_length(
+    length: Option<u64>,
+    (bytes_max, too_large): (usize, ApiError),
+) -> Result<(), ApiError> {
+    match length {
+        Some(length) if length > bytes_max as u64 => Err(too_large),
+        Some(_) | None => Ok(()),
     }
 }

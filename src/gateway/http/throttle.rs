@@ -57,11 +57,11 @@ pub(super) struct MeteredBody<'r, 'b> {
 }
 
 impl MeteredBody<'_, '_> {
-    /// Charges what was read.
+    /// Charges what was read. Of large bodies that were admitted together, only the first passes.
     pub(super) fn settle(&mut self) -> Result<(), RateExceeded> {
         self.rates.admit(
             &self.grant.allowance(),
-            Usage::Admitted(self.body.take_unannounced()),
+            Usage::Body(self.body.take_unannounced()),
         )
     }
 }
@@ -86,19 +86,24 @@ pub(super) fn send(
         if bytes <= request_bytes {
             Usage::Admitted(bytes)
         } else {
-            Usage::Response(bytes)
+            Usage::Body(bytes)
         }
     };
+    let allowance = grant.allowance();
+    let admit = |bytes| {
+        bytes <= allowance.body_bytes_max() as u64 && rates.admit(&allowance, usage(bytes)).is_ok()
+    };
+
     let is_small = match response.body().size() {
         // Also without a rate, because the key may get one while the stream lasts.
         BodySize::Stream => false,
-        BodySize::Sized(bytes) if rates.admit(&grant.allowance(), usage(bytes)).is_err() => {
+        BodySize::Sized(bytes) if !admit(bytes) => {
             // A write is never displaced, so a slow response would pin its memory. The client
             // learns the outcome from the status, so from now on it counts as a read.
             if let Some(request) = grant.payer().request {
                 request.allow_displacement();
             }
-            grant.allowance().is_small(bytes)
+            allowance.is_small(bytes)
         }
         BodySize::Sized(_) | BodySize::None => return response,
     };
@@ -162,7 +167,8 @@ impl ThrottledStream {
                 return Ok(Some((std::mem::take(&mut self.unsent), self)));
             };
 
-            // A large debt lasts for minutes. The stream then trickles, as small answers do.
+            // A debt can outlast the client's patience. The stream then trickles, as small
+            // answers do.
             let is_overdue = waited >= THROTTLED_SILENCE;
             let slice_bytes_max = if is_overdue {
                 THROTTLED_TRICKLE_BYTES
@@ -181,7 +187,7 @@ impl ThrottledStream {
                 0
             };
             let usage = if self.is_small || is_overdue {
-                Usage::Response(bytes)
+                Usage::Body(bytes)
             } else {
                 Usage::Slice { bytes, headroom }
             };

@@ -146,8 +146,16 @@ impl Admitted<'_> {
         partitions: impl ExactSizeIterator<Item = &'q Partition>,
     ) -> Result<(), ApiError> {
         let queries = partitions.len();
+        let allowance = self.grant.allowance();
+        let elements_max = allowance
+            .batch_requests_max()
+            .saturating_mul(QUERIES_PER_REQUEST);
+        if queries > elements_max {
+            return Err(ApiError::TooManyElements { elements_max });
+        }
+
         self.rates.admit(
-            &self.grant.allowance(),
+            &allowance,
             Usage::Queries((queries / QUERIES_PER_REQUEST) as u64),
         )?;
         if queries == 0 {

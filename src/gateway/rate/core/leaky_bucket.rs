@@ -4,7 +4,7 @@
 //! What an account uses becomes its debt. Half of the rate pays off the key's own credentials, and
 //! half pays off its users in equal parts. A part that is not needed goes to the others.
 
-use super::{BURST, DEBTORS_MAX};
+use super::{BURST, DEBT_S_MAX, DEBTORS_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -103,7 +103,7 @@ impl LeakyBucket {
             return Duration::ZERO;
         }
 
-        let debt = u128::from(amount) * UNIT;
+        let debt = self.debt_max().min(u128::from(amount) * UNIT);
         let low = self.virtual_time + debt / SIMILAR_FACTOR;
         let high = self.virtual_time + debt * SIMILAR_FACTOR;
         let last = self
@@ -116,14 +116,18 @@ impl LeakyBucket {
     }
 
     pub(super) fn charge(&mut self, account: Account, amount: u64) {
-        let debt = u128::from(amount) * UNIT;
+        // A debt from a higher rate may exceed the maximum. It stays, or credentials with a low
+        // rate could erase it.
+        let debt_max = self.debt_max();
+        let added = |owed: u128| debt_max.saturating_sub(owed).min(u128::from(amount) * UNIT);
         if !account.is_user() {
-            self.own_debt += debt;
+            self.own_debt += added(self.own_debt);
             return;
         }
+
         let end = self.ends.entry(account).or_insert(self.virtual_time);
         self.by_end.remove(&(*end, account));
-        *end += debt;
+        *end += added(*end - self.virtual_time);
         self.by_end.insert((*end, account));
         if self.ends.len() > DEBTORS_MAX {
             self.remove_smallest();
@@ -139,6 +143,10 @@ impl LeakyBucket {
 
     fn rate(&self) -> u128 {
         self.per_second.get().into()
+    }
+
+    fn debt_max(&self) -> u128 {
+        self.rate() * u128::from(DEBT_S_MAX) * UNIT
     }
 
     /// A user in debt gets the rate divided by this.

@@ -28,8 +28,8 @@ pub(crate) enum Usage {
     Admitted(u64),
     /// The queries of an admitted batch, as so many further requests.
     Queries(u64),
-    /// A whole response.
-    Response(u64),
+    /// A whole response, or the whole body of a request that announced no length.
+    Body(u64),
     /// A part of a response. It leaves `headroom` bytes of the burst to the account's requests.
     Slice { bytes: u64, headroom: u64 },
 }
@@ -91,10 +91,28 @@ impl Allowance {
         match usage {
             Usage::Request(_) => has(Measure::Requests) || has(Measure::Bytes),
             Usage::Queries(requests) => requests > 0 && has(Measure::Requests),
-            Usage::Admitted(bytes) | Usage::Response(bytes) | Usage::Slice { bytes, .. } => {
+            Usage::Admitted(bytes) | Usage::Body(bytes) | Usage::Slice { bytes, .. } => {
                 bytes > 0 && has(Measure::Bytes)
             }
         }
+    }
+
+    /// The longest body that may be charged at once.
+    pub(crate) fn body_bytes_max(&self) -> usize {
+        self.debt_max(Measure::Bytes).max(BODY_BYTES_AT_ANY_RATE)
+    }
+
+    /// The most requests that the queries of one batch may count as.
+    pub(crate) fn batch_requests_max(&self) -> usize {
+        self.debt_max(Measure::Requests)
+            .max(BATCH_REQUESTS_AT_ANY_RATE)
+    }
+
+    fn debt_max(&self, measure: Measure) -> usize {
+        let lowest = self.rates(measure).map(|(_, rate)| rate.get()).min();
+        lowest
+            .and_then(|rate| usize::try_from(rate.saturating_mul(DEBT_S_MAX)).ok())
+            .unwrap_or(usize::MAX)
     }
 
     /// Whether a body of `bytes` may use the reserve.
@@ -139,8 +157,9 @@ impl RateExceeded {
 }
 
 impl RateCore {
-    /// Charges `usage`, or nothing if the account has to wait. No usage is too large for an idle
-    /// rate.
+    /// Charges `usage`, or nothing if the account has to wait. A debt beyond [`DEBT_S_MAX`] is
+    /// forgiven, so the caller bounds a usage by [`Allowance::body_bytes_max`] and
+    /// [`Allowance::batch_requests_max`].
     pub(super) fn admit(
         &mut self,
         now: Duration,
@@ -181,7 +200,7 @@ impl RateCore {
                     .map_or(Ok(costs), Err);
             }
             Usage::Admitted(bytes) => (None, bytes, None),
-            Usage::Response(bytes) => (None, bytes, Some(0)),
+            Usage::Body(bytes) => (None, bytes, Some(0)),
             Usage::Slice { bytes, headroom } => (None, bytes, Some(headroom)),
         };
 
@@ -189,7 +208,7 @@ impl RateCore {
         let mut for_bytes = wait(Measure::Bytes, bytes, headroom);
         let mut reserved = 0;
         if let Some(exceeded) = for_bytes
-            && matches!(usage, Usage::Request(Some(_)) | Usage::Response(_))
+            && matches!(usage, Usage::Request(Some(_)) | Usage::Body(_))
             && allowance.is_small(bytes)
         {
             reserved = bytes.max(SMALL_BYTES_MIN);
@@ -284,6 +303,18 @@ impl RateCore {
 
 /// An idle caller may use at once what its rate allows in this time. Beyond it: 429.
 const BURST: Duration = Duration::from_secs(1);
+
+/// The largest debt, in seconds of its rate. It is short because all who share an account wait for
+/// it, also after the credentials that made it are revoked. A larger body gets 413, a larger batch
+/// of queries 400, and a larger response is slowed down.
+const DEBT_S_MAX: u64 = 30;
+
+/// A body that no rate makes too large, because a value cannot be split. A batch with a value of
+/// the default maximum size fits.
+const BODY_BYTES_AT_ANY_RATE: usize = 2 << 20;
+
+/// What a batch of queries may count as at any rate. The clients' own batches fit.
+const BATCH_REQUESTS_AT_ANY_RATE: usize = 100;
 
 /// The most leaky buckets of users on a node, and the most users with a debt in one bucket of a
 /// key. Each takes about 200 bytes. Beyond it, the smallest debts are forgiven.

@@ -61,13 +61,13 @@ fn a_caller_that_ignores_refusals_gets_one_burst_and_then_exactly_its_rate() {
 fn a_request_beyond_a_seconds_bytes_passes_and_only_its_sender_waits() {
     let core = &mut RateCore::default();
     let [own, ann, bob] = [0, 1, 2].map(|user| caller(user, (0, 1000), (0, 0)));
-    assert_eq!(send(core, 0, &ann, 60_000), Ok(()));
+    assert_eq!(send(core, 0, &ann, 20_000), Ok(()));
     assert_eq!(
         [ann, own, bob].map(|caller| send(core, 0, &caller, 300)),
-        [Err(60), Ok(()), Ok(())]
+        [Err(20), Ok(()), Ok(())]
     );
     assert_eq!(
-        [59_000, 60_000].map(|ms| send(core, ms, &ann, 300)),
+        [19_000, 20_000].map(|ms| send(core, ms, &ann, 300)),
         [Err(1), Ok(())]
     );
 }
@@ -79,24 +79,52 @@ fn of_long_batches_that_were_admitted_together_one_runs_and_only_its_sender_wait
         let [ann, bob] = [1, 2].map(|user| caller(user, (2000, 0), (rate, 0)));
         (0..rate).for_each(|_| send(core, 0, &ann, 0).unwrap());
         let outcomes = [(); 3].map(|()| {
-            core.admit(Duration::ZERO, &ann, Usage::Queries(100 * rate))
+            core.admit(Duration::ZERO, &ann, Usage::Queries(20 * rate))
                 .is_ok()
         });
         assert_eq!(outcomes, [true, false, false]);
         assert_eq!(
             [ann, bob].map(|caller| send(core, 1000, &caller, 0)),
-            [Err(100), Ok(())]
+            [Err(20), Ok(())]
         );
-        assert_eq!(send(core, 101_000, &ann, 0), Ok(()));
+        assert_eq!(send(core, 21_000, &ann, 0), Ok(()));
     }
 }
 
 #[test]
 fn a_debt_outlasts_a_change_of_the_limit_and_is_paid_at_the_new_rate() {
     let core = &mut RateCore::default();
-    let answers =
-        [1, 1, 100_000].map(|rate| send(core, 0, &caller(1, (0, 0), (0, rate)), 1_000_000));
-    assert_eq!(answers, [Ok(()), Err(1_000_000), Err(10)]);
+    let answers = [40_000, 40_000, 100_000]
+        .map(|rate| send(core, 0, &caller(1, (0, 0), (0, rate)), 1_000_000));
+    assert_eq!(answers, [Ok(()), Err(25), Err(10)]);
+}
+
+#[test]
+fn a_request_and_its_answer_leave_a_short_debt_however_low_the_rate() {
+    for caller in [
+        caller(0, (0, 10), (0, 0)),
+        caller(1, (0, 10), (0, 0)),
+        caller(1, (0, 0), (0, 10)),
+    ] {
+        let core = &mut RateCore::default();
+        send(core, 0, &caller, 1_000_000).unwrap();
+        core.admit(Duration::ZERO, &caller, Usage::Admitted(1_000_000))
+            .unwrap();
+        assert_eq!(
+            [0, 30_000].map(|ms| send(core, ms, &caller, 5000)),
+            [Err(30), Ok(())]
+        );
+    }
+}
+
+#[test]
+fn credentials_with_a_lower_rate_erase_no_debt() {
+    let core = &mut RateCore::default();
+    let [fast, slow] = [1000, 1].map(|rate| caller(1, (0, 0), (0, rate)));
+    send(core, 0, &fast, 20_000).unwrap();
+    core.admit(Duration::ZERO, &slow, Usage::Admitted(1))
+        .unwrap();
+    assert_eq!(send(core, 0, &fast, 5000), Err(20));
 }
 
 #[test]
@@ -154,7 +182,7 @@ fn fresh_users_with_large_bodies_neither_defeat_the_keys_rate_nor_stop_another_u
     for usage in [
         Usage::Request(Some(200_000)),
         Usage::Admitted(200_000),
-        Usage::Response(200_000),
+        Usage::Body(200_000),
     ] {
         let core = &mut RateCore::default();
         let user = |user| caller(user, (0, 10_000), (0, 0));
@@ -217,8 +245,8 @@ fn a_stream_takes_the_rate_that_the_requests_of_its_account_leave() {
 fn only_a_usage_that_some_rate_counts_is_restricted() {
     let usages = [
         Usage::Request(None),
-        Usage::Response(0),
-        Usage::Response(1),
+        Usage::Body(0),
+        Usage::Body(1),
         Usage::Admitted(0),
     ];
     for (rates, expected) in [
