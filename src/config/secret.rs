@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 /// Text that never appears in logs, messages or `Debug` output.
@@ -53,7 +53,7 @@ impl Secret {
     /// # Errors
     /// [`SecretFileError::Open`] for a file that others may read, unless `open_files_are_allowed`.
     pub fn read_file(path: &Path, open_files_are_allowed: bool) -> Result<Secret, SecretFileError> {
-        let file = File::open(path)?;
+        let file = File::open(path).map_err(|error| with_owner(error, path))?;
         let mode = file.metadata()?.permissions().mode() & 0o7777;
         if mode & 0o077 != 0 && !open_files_are_allowed {
             return Err(SecretFileError::Open { mode });
@@ -62,6 +62,28 @@ impl Secret {
         file.take(SECRET_FILE_BYTES_MAX).read_to_string(&mut text)?;
         Ok(Secret(cleaned(&text).to_owned()))
     }
+}
+
+/// Adds to a denied access which file or folder is in the way, and its owner. It names only a path
+/// that exists, because the setting may hold the secret itself by mistake.
+fn with_owner(error: io::Error, path: &Path) -> io::Error {
+    if error.kind() != io::ErrorKind::PermissionDenied {
+        return error;
+    }
+    let visible = path
+        .ancestors()
+        .find_map(|place| Some((place, place.metadata().ok()?)));
+    let Some((place, metadata)) = visible else {
+        return error;
+    };
+
+    let message = format!(
+        "{error}: {} belongs to the user {}, and has the mode {:04o}",
+        place.display(),
+        metadata.uid(),
+        metadata.mode() & 0o7777
+    );
+    io::Error::new(error.kind(), message)
 }
 
 /// The text without surrounding white space, byte order marks, and the quotes that
@@ -78,4 +100,24 @@ pub fn cleaned(text: &str) -> &str {
 /// variables to the empty string.
 pub fn variable(name: &str) -> Option<String> {
     Some(cleaned(&std::env::var(name).ok()?).to_owned()).filter(|text| !text.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_denied_access_names_the_obstacle_and_its_owner_but_no_path_that_may_be_a_secret() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let owner = file.path().metadata().unwrap().uid();
+        let expected = format!(
+            "permission denied: {} belongs to the user {owner}, and has the mode 0600",
+            file.path().display()
+        );
+
+        for path in [file.path(), &file.path().join("s3cret")] {
+            let error = with_owner(io::ErrorKind::PermissionDenied.into(), path);
+            assert_eq!(error.to_string(), expected);
+        }
+    }
 }
