@@ -31,6 +31,11 @@ fn dockerfile(text: &str) -> Vec<String> {
     {
         complaints.push("the build copies deploy/secrets: list it in .dockerignore".to_owned());
     }
+    if !contents(".gitattributes").contains("\n* text=auto eol=lf\n") {
+        complaints.push(
+            "a clone on Windows gets scripts with CRLF: set `eol=lf` in .gitattributes".to_owned(),
+        );
+    }
     let asked = contents("Cargo.toml");
     let asked = values(&asked, "rust-version =")
         .next()
