@@ -1,13 +1,18 @@
-# The gate for each change. For a tag, or by hand, also the programs of a release, and the long tier with them.
+# The gate for each change. For a tag, by hand, and once a week, also the programs of a release, and the long tier with them.
+# The advisories each day, because they appear without any change here.
 #
 # The runner is a disposable Debian machine that runs jobs as root, with git, Node.js, rustup, micromamba and docker.
-# Only pushes start this workflow, because jobs have the whole machine.
+# No pull request starts this workflow, because jobs have the whole machine.
 name: CI
 on:
   push:
+  schedule:
+    - cron: "17 3 * * 0"
+    - cron: "43 4 * * *"
   workflow_dispatch:
 jobs:
   checks:
+    if: github.event.schedule != '43 4 * * *'
     runs-on: self-hosted
     timeout-minutes: 300
     env:
@@ -22,9 +27,33 @@ jobs:
       - run: |
           rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
           rustup target add aarch64-unknown-linux-gnu
+      # A release is built from nothing but its source.
+      - id: cache
+        if: ${{ !startsWith(github.ref, 'refs/tags/') }}
+        uses: actions/cache/restore@v4
+        with:
+          path: |
+            ~/.cargo/registry
+            target/debug
+            target/checked
+          key: gate-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.cargo/config.toml') }}
       - run: .ci/run
+      # The cache holds only dependencies. Cargo goes by the times of files, so a new checkout rebuilds the rest anyway.
+      - id: trim
+        if: github.ref == 'refs/heads/main' && github.event_name == 'push' && steps.cache.outputs.cache-hit != 'true'
+        run: |
+          cargo clean --workspace --profile dev
+          cargo clean --workspace --profile checked
+      - if: steps.trim.outcome == 'success'
+        uses: actions/cache/save@v4
+        with:
+          path: |
+            ~/.cargo/registry
+            target/debug
+            target/checked
+          key: ${{ steps.cache.outputs.cache-primary-key }}
       - id: long
-        if: startsWith(github.ref, 'refs/tags/') || github.event_name == 'workflow_dispatch'
+        if: startsWith(github.ref, 'refs/tags/') || github.event_name == 'workflow_dispatch' || github.event_name == 'schedule'
         run: deploy/release.sh programs && TROUPE_TEST_STAGED=1 .ci/run long
       - if: steps.long.outcome == 'success'
         uses: forgejo/upload-artifact@v4
@@ -32,3 +61,17 @@ jobs:
           name: release
           path: target/artefacts
           if-no-files-found: error
+  advisories:
+    if: github.event.schedule == '43 4 * * *'
+    runs-on: self-hosted
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
+      # The part skips itself without RustSec's database, and this job would then have checked nothing.
+      - shell: bash
+        run: |
+          .ci/run advisories | tee advisories.log
+          if grep -q '^skipped: ' advisories.log; then exit 1; fi

@@ -1,15 +1,20 @@
-# The gate for each change. For a tag, or by hand, also the programs of a release, and the long tier with them.
+# The gate for each change. For a tag, by hand, and once a week, also the programs of a release, and the long tier with them.
+# The advisories each day, because they appear without any change here.
 name: CI
 on:
   pull_request:
   push:
     branches: [main]
     tags: ["v*"]
+  schedule:
+    - cron: "17 3 * * 0"
+    - cron: "43 4 * * *"
   workflow_dispatch:
 permissions:
   contents: read
 jobs:
   checks:
+    if: github.event.schedule != '43 4 * * *'
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     env:
@@ -27,9 +32,34 @@ jobs:
           rustup target add aarch64-unknown-linux-gnu
           sudo apt-get update
           sudo apt-get install --yes debian-archive-keyring
+      # A release is built from nothing but its source.
+      - id: cache
+        if: ${{ !startsWith(github.ref, 'refs/tags/') }}
+        uses: actions/cache/restore@v4
+        with:
+          path: |
+            ~/.cargo/registry
+            target/debug
+            target/checked
+          key: gate-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.cargo/config.toml') }}
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
+      # The cache holds only dependencies. Cargo goes by the times of files, so a new checkout rebuilds the rest anyway.
+      - id: trim
+        if: github.ref == 'refs/heads/main' && github.event_name == 'push' && steps.cache.outputs.cache-hit != 'true'
+        run: |
+          sudo chown -R "$USER" target ~/.cargo
+          cargo clean --workspace --profile dev
+          cargo clean --workspace --profile checked
+      - if: steps.trim.outcome == 'success'
+        uses: actions/cache/save@v4
+        with:
+          path: |
+            ~/.cargo/registry
+            target/debug
+            target/checked
+          key: ${{ steps.cache.outputs.cache-primary-key }}
       - id: long
-        if: startsWith(github.ref, 'refs/tags/') || github.event_name == 'workflow_dispatch'
+        if: startsWith(github.ref, 'refs/tags/') || github.event_name == 'workflow_dispatch' || github.event_name == 'schedule'
         run: sudo --preserve-env env "PATH=$PATH" sh -c 'deploy/release.sh programs && TROUPE_TEST_STAGED=1 .ci/run long'
       - if: steps.long.outcome == 'success'
         uses: actions/upload-artifact@v4
@@ -37,3 +67,18 @@ jobs:
           name: release
           path: target/artefacts
           if-no-files-found: error
+  advisories:
+    if: github.event.schedule == '43 4 * * *'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
+      # The part skips itself without RustSec's database, and this job would then have checked nothing.
+      - shell: bash
+        run: |
+          .ci/run advisories | tee advisories.log
+          if grep -q '^skipped: ' advisories.log; then exit 1; fi
