@@ -38,6 +38,8 @@ x-environment: &environment
   TROUPE_RPC_BIND_ADDR: 0.0.0.0:3901
   TROUPE_RPC_SECRET_FILE: ${TROUPE_RPC_SECRET_FILE-/secrets/rpc_secret}
   TROUPE_DEFAULT_KEY_FILE: /secrets/default_key
+  # The nodes may have any `user:`. On the host, only Docker's own user can reach a volume.
+  TROUPE_ALLOW_WORLD_READABLE_SECRETS: "true"
   TROUPE_DEFAULT_BUCKET: ${TROUPE_DEFAULT_BUCKET:-data}
   TROUPE_ADMIN__METRICS_REQUIRE_TOKEN: ${TROUPE_ADMIN__METRICS_REQUIRE_TOKEN:-false}
   TROUPE_K2V_API__PUBLIC_ENDPOINT: "\
@@ -57,10 +59,13 @@ services:
     build:
       context: ..
       dockerfile: deploy/Dockerfile
-    entrypoint: [make-secrets]
+    entrypoint: [make-secrets, "644"]
     network_mode: none
     healthcheck: { disable: true }
-    volumes: ["secrets:/var/lib/troupe"]
+    # A new volume gets the mode of its mount point, so any `user:` can write to it here.
+    volumes: ["secrets:/tmp"]
+    working_dir: /tmp
+    tmpfs: [/var/lib/troupe]
 
   node1:
     <<: *node

@@ -256,7 +256,7 @@ write_share() { # FOLDER ZSH-FOLDER
     for file in deploy/{docker-compose*.yml,garage.toml,prometheus/*,grafana/*} examples/shell/*.sh; do
         install -D -m 644 "$file" "$1/troupe/$file"
     done
-    install -t "$1/troupe/deploy" deploy/rolling-up.sh
+    install -t "$1/troupe/deploy" deploy/{rolling-up,start-backups}.sh
     sed -i '/^ *build:$/,/^ *dockerfile:/d' "$1"/troupe/deploy/*.yml
     mkdir -p "$1"/{man/man1,bash-completion/completions,fish/vendor_completions.d,"zsh/$2"}
     for name in troupe k2v-cli; do

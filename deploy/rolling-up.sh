@@ -11,6 +11,19 @@ healthcheck() { # NODE [OPTION...]
     docker compose exec -T "$service" troupe healthcheck "$@"
 }
 
+# A container keeps the folder that it started with, also after the host has mounted a disk there.
+follow_backup_folder() { # NODE
+    container=$(docker compose ps --quiet "$1") || return
+    image=$(docker inspect --format '{{.Image}}' "$container") || return
+    seen=$(docker exec "$container" stat --format %d:%i /backups 2>/dev/null)
+    present=$(docker run --rm --network none --volumes-from "$container:ro" --entrypoint stat "$image" \
+        --format %d:%i /backups 2>/dev/null)
+    [ -n "$present" ] && [ "$seen" != "$present" ] || return 0
+
+    echo "$1: restarting, because the folder of the backups was replaced"
+    docker compose restart "$1" && docker compose up --wait "$1"
+}
+
 services=$(docker compose config --services)
 nodes=$(echo "$services" | grep '^node' | sort)
 
@@ -21,7 +34,7 @@ done
 
 for node in $nodes; do
     echo "$node: waiting until all replicas are up"
-    if ! healthcheck "$node" --wait 5m || ! docker compose up --wait "$node"; then
+    if ! healthcheck "$node" --wait 5m || ! docker compose up --wait "$node" || ! follow_backup_folder "$node"; then
         docker compose logs --tail 5 "$node" >&2
         echo "error: stopped at $node. Remove the cause, and run this again" >&2
         exit 1

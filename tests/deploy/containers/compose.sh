@@ -26,7 +26,7 @@ main() {
         return
     fi
 
-    [ $# -gt 0 ] || set -- beside_garage first_week growth three_machines
+    [ $# -gt 0 ] || set -- beside_garage first_week growth other_user three_machines
     for story; do
         enter "$story"
         "$story"
@@ -41,7 +41,8 @@ first_week() {
     (cd .. && eval "$(grep '^docker compose ' "$root/README.md")") >"$scratch/output" 2>&1 || fail "the README's commands"
     settings=$(grep '^export ' "$scratch/output")
 
-    for step in connect back_up restore wrong_setting upgrade fourth_node second_cluster restart lost_site; do
+    for step in connect refused_backups back_up restore returned_folder wrong_setting upgrade fourth_node second_cluster \
+        restart without_fourth_node lost_site; do
         echo "compose: $step"
         "$step"
     done
@@ -61,6 +62,17 @@ connect() {
     follow start
 }
 
+refused_backups() {
+    local before
+    install -D -t "$scratch/without-age" "$(command -v dirname)"
+    before=$(stat --format %u "$scratch"/without-age{,/dirname} && ls -A)
+
+    expect_refusal "age-keygen is missing" env PATH="$scratch/without-age" ./start-backups.sh "$scratch"/{backups,key}
+    expect_refusal "must be an empty folder" ./start-backups.sh "$scratch"/{without-age,key}
+    expect_refusal "must be an empty folder" ./start-backups.sh "$scratch"/{without-age/dirname,key}
+    [ "$(stat --format %u "$scratch"/without-age{,/dirname} && ls -A)" = "$before" ] || fail "a refused backup has changed something"
+}
+
 back_up() {
     follow back-up
     wait_for is_backed_up 1
@@ -75,6 +87,21 @@ restore() {
     k2v rm fruit apple
     follow restore
     expect_item apple red
+}
+
+# As after a boot without the disk of the backups, which is mounted later.
+returned_folder() {
+    local n
+    mv "$scratch"/backups{,-away}
+    quietly docker compose restart node{1,2,3}
+    rmdir "$scratch/backups"
+    mv "$scratch"/backups{-away,}
+
+    quietly ./rolling-up.sh
+    for n in 1 2 3; do
+        on "node$n" test -d /backups/current || fail "node$n does not see the backups"
+    done
+    wait_for is_backed_up 1
 }
 
 wrong_setting() {
@@ -107,6 +134,17 @@ upgrade() {
 fourth_node() {
     follow fourth-node
     [[ $(on node4 troupe health) =~ Storage\ nodes\ up:?\ +4\ of\ 4 ]] || fail "node4 stores nothing"
+}
+
+without_fourth_node() {
+    local others
+    follow without-fourth-node
+    [[ $(on node1 troupe health) =~ Storage\ nodes\ up:?\ +3\ of\ 3 ]] || fail "node4 still has a role"
+    expect_item plum blue
+
+    others=$(started)
+    follow start
+    [ "$(started)" = "$others" ] || fail "the next start has replaced all nodes at once"
 }
 
 second_cluster() {
@@ -168,6 +206,18 @@ growth() {
     expect_item plum blue
 }
 
+# The user of `setup` is neither the image's nor the node's.
+other_user() {
+    mkdir "$scratch/data"
+    sed -i "s|^  setup:|&\n    user: '1001'|; s|^x-node: .*|&\n  user: '1002'|; s|node1:/var|$scratch/data:/var|" docker-compose.yml
+    docker run --rm --user 0 --volume "$scratch/data:/data" --entrypoint chown troupe 1002 /data
+
+    follow single client
+    [ "$(on node1 id -u)" = 1002 ] || fail "the node has the image's user"
+    quietly ./start-backups.sh "$scratch"/{backups-of-1002,troupe-backup.key}
+    wait_for is_backed_up 1
+}
+
 # Each machine is a folder, with an address of the loopback interface.
 three_machines() {
     local settings machine shared=$PWD/.env
@@ -223,7 +273,7 @@ benchmark() { # ARGUMENTS...
 
 # Changes into a new copy of deploy/, whose name and ports leave this machine's own cluster alone.
 enter() { # FOLDER
-    install -D -t "$scratch/$1/deploy" "$files"/deploy/{*.yml,garage.toml,rolling-up.sh}
+    install -D -t "$scratch/$1/deploy" "$files"/deploy/{*.yml,garage.toml,rolling-up.sh,start-backups.sh}
     cd "$scratch/$1/deploy"
     sed -i "s/^name: troupe/name: $name-$1/; s/CLUSTER_PORTS:-39/CLUSTER_PORTS:-139/g" ./*.yml
 }
@@ -265,6 +315,11 @@ k2v() { # ARGUMENTS...
 
 expect_item() { # FRUIT COLOUR
     [ "$(k2v get fruit "$1")" = "$2" ] || fail "the $1 is not $2"
+}
+
+expect_refusal() { # MESSAGE COMMAND...
+    ! "${@:2}" >"$scratch/output" 2>&1 || fail "this succeeded: ${*:2}"
+    grep -q "$1" "$scratch/output" || fail "the error does not say '$1'"
 }
 
 is_backed_up() { # FRUITS
@@ -313,8 +368,8 @@ remove_clusters() {
 cleanup() {
     remove_clusters || true
     docker image rm "$name:next" >/dev/null 2>&1 || true
-    # The backups belong to the containers' user.
-    docker run --rm --user 0 --volume "$scratch:/scratch" --entrypoint rm troupe -rf /scratch/backups || true
+    # These belong to the containers' users.
+    docker run --rm --user 0 --volume "$scratch:/scratch" --entrypoint rm troupe -rf /scratch/{backups{,-away,-of-1002},data} || true
     rm -rf "$scratch"
 }
 

@@ -41,10 +41,11 @@ start_machine() { # RELEASE DOCKER-OPTION...
         docker import "$scratch/base.tar" "$base" >/dev/null
     fi
     docker rm --force --volumes "$machine" >/dev/null 2>&1 || true
+    # The engine's own mount of the cgroups is read-only. Version 2 can be mounted whichever version the host uses.
     docker run --detach --name "$machine" --network none --workdir /srv/release --env container=docker \
         --cap-add={SYS_{ADMIN,PTRACE,TIME,NICE,BOOT,TTY_CONFIG},NET_ADMIN,SYSLOG,IPC_LOCK,LINUX_IMMUTABLE,DAC_READ_SEARCH} \
         --security-opt={seccomp,apparmor}=unconfined --tmpfs={/run,/run/lock,/tmp,/sys/fs/cgroup} \
-        "${@:2}" "$base" /sbin/init >/dev/null
+        --cgroupns private "${@:2}" "$base" sh -c 'mount -t cgroup2 cgroup2 /sys/fs/cgroup && exec /sbin/init' >/dev/null
     docker cp --quiet "$1/." "$machine:/srv/release"
     wait_for "systemd has started" sh -c 'systemctl is-system-running | grep -E "running|degraded"'
 }
@@ -69,6 +70,8 @@ check_examples() { # FOLDER
     for file in $(grep -rhoE '(deploy|examples/shell)/[a-z/.-]+\.(yml|json|sh)' "$root/docs/how-to" | sort -u); do
         [[ $file == deploy/release* ]] || inside test -s "$1/$file" || fail "$1 lacks $file"
     done
-    inside test -x "$1/deploy/rolling-up.sh" || fail "$1 lacks deploy/rolling-up.sh"
+    for file in deploy/{rolling-up,start-backups}.sh; do
+        inside test -x "$1/$file" || fail "$1 lacks $file"
+    done
     ! inside grep -rE 'build:|--build|Dockerfile' "$1/deploy" || fail "the compose files need the source"
 }
