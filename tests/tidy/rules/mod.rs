@@ -7,6 +7,7 @@ mod grants;
 mod io;
 mod mutations;
 mod names;
+mod pasted_blocks;
 mod places;
 mod type_names;
 mod words;
@@ -20,6 +21,7 @@ const RULES: &[Rule] = &[
     grants::rule,
     io::rule,
     names::rule,
+    pasted_blocks::rule,
     places::rule,
     words::rule,
 ];
