@@ -61,7 +61,7 @@ javascript_client() {
     fi
     if provide node-typescript; then
         tsc --strict --noEmit --allowJs --checkJs --target es2022 --module node16 "$tests/behaviours.js" \
-            node_modules/troupe-k2v/{local-copy,adapters/*}.d.ts
+            "$tests/local-copy-types.ts" node_modules/troupe-k2v/adapters/*.d.ts
     else
         skip "the types of the JavaScript client" "apt cannot install TypeScript"
     fi

@@ -60,6 +60,12 @@ export type Edit = Value | typeof DELETE
 
 export interface LocalCopyOptions {
   /**
+   * Who is signed in, such as an account's id. The browser keeps one copy for each user, bucket name
+   * and partition, so that its next user is not shown this one's edits, and does not send them. The
+   * partition's credentials must be this user's.
+   */
+  user: string
+  /**
    * Decides an item that both this device and the store have changed since `base`, even to the same
    * value. A side that is deleted does not exist. Nor does `base` for a new item, for siblings, and
    * after the store has lost writes.
@@ -71,8 +77,11 @@ export interface LocalCopyOptions {
    * value wins over a deletion.
    */
   merge?: (base: Content, mine: Content, theirs: Content) => Edit | Promise<Edit>
-  /** Names the copy in the browser's storage: `BUCKET/PARTITION` unless given. */
-  name?: string
+}
+
+export interface ChangeEvent extends Event {
+  /** The items whose values, expiry or `isUnsent` have changed. */
+  readonly keys: readonly string[]
 }
 
 /**
@@ -86,7 +95,7 @@ export interface LocalCopyOptions {
 export class LocalCopy extends EventTarget {
   private constructor()
   /** Waits for no request. A copy that exists opens, and can be read, on a full device too. */
-  static open(partition: Partition, options?: LocalCopyOptions): Promise<LocalCopy>
+  static open(partition: Partition, options: LocalCopyOptions): Promise<LocalCopy>
   /**
    * Deletes the receipts of devices that have written nothing for `unusedFor` seconds, at least a
    * day, and returns how many. It needs no browser.
@@ -146,14 +155,17 @@ export class LocalCopy extends EventTarget {
    * told to discard them.
    */
   erase(options?: { discardUnsent?: boolean }): Promise<void>
-  /**
-   * `change` follows each change of items or of `status`, by any tab or device. `keys` names the
-   * items whose values, expiry or `isUnsent` have changed.
-   */
+  /** `change` follows each change of items or of `status`, by any tab or device. */
   addEventListener(
     type: 'change',
-    listener: (event: Event & { readonly keys: readonly string[] }) => void,
+    listener: (event: ChangeEvent) => void,
     options?: boolean | AddEventListenerOptions,
   ): void
   addEventListener(...parameters: Parameters<EventTarget['addEventListener']>): void
+  removeEventListener(
+    type: 'change',
+    listener: (event: ChangeEvent) => void,
+    options?: boolean | EventListenerOptions,
+  ): void
+  removeEventListener(...parameters: Parameters<EventTarget['removeEventListener']>): void
 }

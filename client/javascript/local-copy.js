@@ -41,15 +41,19 @@ export class LocalCopy extends EventTarget {
   static async open(partition, options) {
     checkCount('LocalCopy.open', arguments, 2)
     const { bucket } = Partition.callerOf(partition, 'LocalCopy.open')
-    const { merge, name } = checked('LocalCopy.open', options, ['merge', 'name'])
+    const { user, merge } = checked('LocalCopy.open', options, ['user', 'merge'])
+    if (!user) {
+      const why = "otherwise this browser's next user would send the edits of the last"
+      throw new InvalidRequest(`LocalCopy.open needs \`user\`, the id of who is signed in: ${why}`)
+    }
     if (!globalThis.indexedDB || !globalThis.navigator?.locks) {
       throw new InvalidRequest(
         'LocalCopy needs IndexedDB and Web Locks: use it in a page from https or localhost',
       )
     }
 
-    const databaseName = `troupe-k2v ${name ?? `${bucket}/${partition.key}`}`
-    return new LocalCopy(partition, await Disk.open(databaseName, partition.key), merge)
+    const databaseName = `troupe-k2v ${JSON.stringify([user, bucket, partition.key])}`
+    return new LocalCopy(partition, await Disk.open(databaseName), merge)
   }
 
   static async removeReceipts(partition, options) {

@@ -142,7 +142,6 @@ const OPTIONS = {
     test: (value) => ['GET', 'HEAD', 'PUT', 'DELETE'].includes(value),
   },
   min: INTEGER,
-  name: { ...NAME, narrows: true },
   onInterruption: FUNCTION,
   pageSize: COUNT,
   partitionKey: NAME,
@@ -168,6 +167,7 @@ const OPTIONS = {
   traceparent: FUNCTION,
   unusedFor: { what: 'a positive number of seconds', test: isPositive },
   url: { ...NAME, narrows: true },
+  user: { ...NAME, narrows: true },
   value: VALUE,
   wait: {
     what: 'a number of seconds, or Infinity',

@@ -18,8 +18,7 @@ export class Notebook {
 
   static async open(user, name, onChange) {
     const copy = await LocalCopy.open(partitionOf(...name.split('/')), {
-      // Two users of one browser must not send each other's edits.
-      name: `${user} ${name}`,
+      user,
       merge: (...sides) => merge(...sides.map(textOf)),
     })
     return new Notebook(copy, onChange)

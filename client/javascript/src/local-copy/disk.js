@@ -25,15 +25,14 @@ export class Disk {
   #changeSets = new Set()
 
   /** Writes nothing if the copy exists, because the device may be full. */
-  static async open(name, partitionKey) {
+  static async open(name) {
     const database = await Database.open(name)
     try {
       let state
       while (!(state = await database.state()) || state.isErased) {
-        await database.commit(newState(partitionKey, (state?.revision ?? 0) + 1), {}, 'strict')
+        await database.commit(newState((state?.revision ?? 0) + 1), {}, 'strict')
       }
-      if (state.partitionKey === partitionKey) return new Disk(name, database, state)
-      throw new InvalidRequest('`name` belongs to the copy of another partition')
+      return new Disk(name, database, state)
     } catch (error) {
       database.close()
       throw error

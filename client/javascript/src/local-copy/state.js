@@ -5,9 +5,8 @@ import { newPosition } from './position.js'
 import { newReceiptKey } from './receipt.js'
 import { ABSENT } from './record.js'
 
-export function newState(partitionKey, revision) {
+export function newState(revision) {
   return {
-    partitionKey,
     /** Counts the steps. */
     revision,
     /** Tells this copy from one that was made under the same name after `erase`. */

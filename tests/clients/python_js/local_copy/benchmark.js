@@ -10,7 +10,7 @@ export async function measure(options, partitionKeys) {
   const bucket = new Bucket(options)
   const trials = []
   for (const key of partitionKeys) {
-    const copy = await LocalCopy.open(bucket.partition(key))
+    const copy = await LocalCopy.open(bucket.partition(key), { user: 'ann' })
     // The listener of docs/how-to/offline.md.
     copy.addEventListener('change', ({ keys }) => copy.getMany(keys))
     trials.push({ copy, figures: await firstSync(copy), keystrokes: [] })

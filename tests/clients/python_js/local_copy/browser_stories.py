@@ -23,7 +23,7 @@ def open_lists(device: BrowserDevice, tab, keys: list[str]) -> None:
       const { LocalCopy } = await import('/local-copy.js')
       const bucket = (await import('/device.js')).connect(name, options)
       globalThis.lists ??= {}
-      for (const key of keys) lists[key] = await LocalCopy.open(bucket.partition(key))
+      for (const key of keys) lists[key] = await LocalCopy.open(bucket.partition(key), { user: 'ann' })
     }"""
     tab.evaluate(script, [device.name, {"bucket": BUCKET, "endpoints": device.link.endpoints}, keys])
 
@@ -271,3 +271,22 @@ def a_first_sync_shows_its_progress_and_answers_meanwhile(user: User, kind) -> N
     assert len({step["received"] for step in steps}) >= 10, steps
     assert steps[-1]["total"] == 3000
     assert tab.evaluate("(key) => lists[key].status.progress", key) is None
+
+
+@in_a_browser
+def the_next_user_of_a_browser_neither_sees_nor_sends_the_edits_of_the_last(user: User, kind) -> None:
+    def sign_in(name: str | None) -> str | None:
+        device.call("close")
+        bucket = {"bucket": BUCKET, "endpoints": device.link.endpoints}
+        return device.call("open", device.name, bucket, user.partition.key, None, name)
+
+    device = kind()
+    device.link.set_up(False)
+    device.call("set", {"draft": "of Ann"})
+    assert sign_in(None) == sign_in("") == "InvalidRequest"
+
+    sign_in("bob")
+    device.link.set_up(True)
+    assert device.sync() == user.items() == {}
+    sign_in("ann")
+    assert device.sync() == user.items() == {"draft": ["of Ann"]}

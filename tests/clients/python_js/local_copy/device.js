@@ -32,9 +32,9 @@ export function connect(name, options) {
 }
 
 const application = {
-  async open(name, bucket, partitionKey, merging) {
+  async open(name, bucket, partitionKey, merging, user = 'ann') {
     partition = connect(name, bucket).partition(partitionKey)
-    copy = await LocalCopy.open(partition, { merge: merging && merge })
+    copy = await LocalCopy.open(partition, { user, merge: merging && merge })
     copy.addEventListener('change', ({ keys }) => keys.forEach((key) => changed.add(key)))
   },
 

@@ -67,6 +67,8 @@ class LocalCopy:
     ) -> Self:
         """Opens a file of its own, or creates it with the mode 0600. Without `background`, it syncs only during `sync`.
 
+        Give each user a separate file: its unsent edits are sent with the credentials of any process that opens it.
+
         `merge(base, mine, theirs)` decides an item that both sides have changed, even to the same value. A side that is
         deleted does not exist. Nor does `base` for a new item, for siblings, and after the store has lost writes. If it
         raises, that is logged and both values stay, as they do without a `merge`. Then a value wins over a deletion.
