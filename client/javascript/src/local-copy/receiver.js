@@ -1,11 +1,12 @@
 // Keeps the copy up to date, whatever the sender is doing. Each round catches up on a watch of its
 // own, follows while there are changes, and then rests in the shared stream until there are more.
 
+import { ENDED_CREDENTIALS } from '../call.js'
 import { Denied, Unavailable } from '../errors.js'
-import { pause } from '../time.js'
+import { backoff, pause } from '../time.js'
 import * as batches from './batches.js'
 import { Intake } from './intake.js'
-import { REST_MAX_MS, SHORT_LISTING_ITEMS, SILENCE_UNTIL_OFFLINE_MS } from './limits.js'
+import { BACKOFF_MS, REST_MAX_MS, SHORT_LISTING_ITEMS, SILENCE_UNTIL_OFFLINE_MS } from './limits.js'
 import { Network } from './network.js'
 import { OwnWatch } from './own-watch.js'
 import { eventIdOf } from './position.js'
@@ -49,9 +50,7 @@ export class Receiver {
       } catch (error) {
         if (signal.aborted) continue
         this.restart()
-        session.isFollowing = false
-        if (error instanceof Denied) session.caller.dropCredentials()
-        await session.backOff(session.receiving, error, this.asked)
+        await this.#backOff(error)
       }
     }
   }
@@ -81,6 +80,19 @@ export class Receiver {
       this.#report({ isReceiving: !this.isReady })
       this.#askTotal()
     }
+  }
+
+  #backOff(error) {
+    const session = this.#session
+    // A node ends a watch when its credentials end. That is no outage: the next watch renews them,
+    // or is denied.
+    const hasOutlivedCredentials = error instanceof Unavailable &&
+      [...ENDED_CREDENTIALS, 'AccessDenied'].includes(error.code)
+    if (hasOutlivedCredentials) return backoff(1, BACKOFF_MS, session.signal)
+
+    session.isFollowing = false
+    if (error instanceof Denied) session.caller.dropCredentials()
+    return session.backOff(session.receiving, error, this.asked)
   }
 
   async #rest(signal) {

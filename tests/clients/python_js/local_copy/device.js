@@ -6,6 +6,7 @@ import { Bucket, DELETE, K2VError } from './troupe-k2v.js'
 
 const merges = []
 const changed = new Set()
+const errors = new Set()
 let mergeGate
 let openMergeGate
 let mergeSeconds = 0
@@ -36,6 +37,7 @@ const application = {
     partition = connect(name, bucket).partition(partitionKey)
     copy = await LocalCopy.open(partition, { user, merge: merging && merge })
     copy.addEventListener('change', ({ keys }) => keys.forEach((key) => changed.add(key)))
+    copy.addEventListener('change', () => copy.status.error && errors.add(copy.status.error.code))
   },
 
   holdMerges() {
@@ -99,7 +101,7 @@ const application = {
     return { ...copy.status, refused, error: code, message }
   },
 
-  observed: () => ({ merges, changed: [...changed].sort() }),
+  observed: () => ({ merges, changed: [...changed].sort(), errors: [...errors] }),
 
   async sync(seconds) {
     const signal = AbortSignal.timeout(seconds * 1000)

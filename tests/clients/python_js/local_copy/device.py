@@ -22,13 +22,19 @@ class Application:
                 return Credentials(*json.load(answer).values())
 
         self.merges, self.changed = [], set()
+        self.errors = set()
+        self.is_open = threading.Event()
         self.merge_gate = threading.Event()
         self.merge_gate.set()
         self.merge_seconds = 0
         self.partition = Bucket(bucket["bucket"], bucket["endpoints"], credentials)[partition_key]
         self.copy = LocalCopy.open(self.partition, name, merge=merge and self.merge, on_change=self.note)
+        self.is_open.set()
 
     def note(self, keys):
+        self.is_open.wait()
+        if error := self.copy.status.error:
+            self.errors.add(error.code)
         self.changed |= {key for key, _ in self.copy.entries()} if keys is None else keys
 
     def merge(self, base, mine, theirs):
@@ -112,7 +118,7 @@ class Application:
         }
 
     def observed(self):
-        return {"merges": self.merges, "changed": sorted(self.changed)}
+        return {"merges": self.merges, "changed": sorted(self.changed), "errors": sorted(self.errors)}
 
     def sync(self, seconds):
         return self.copy.sync(seconds)

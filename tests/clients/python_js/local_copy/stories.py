@@ -141,6 +141,26 @@ def sync_raises_what_is_no_outage(user: User, kind) -> None:
 
 
 @for_each_kind
+def a_renewal_of_credentials_is_no_outage(user: User, kind) -> None:
+    def is_busy_until(code: bytes) -> bool:
+        user.partition.incr("count")
+        return code in device.link.events
+
+    device = kind()
+    device.sync()
+    device.limits = {"expires_in": 6}
+    user.store.bucket.revoke(user.prefix)
+    wait_until("a watch is revoked", lambda: is_busy_until(b"RevokedToken"))
+    wait_until("a busy watch expires", lambda: is_busy_until(b"ExpiredToken"))
+    device.link.events = b""
+    wait_until("an idle watch expires", lambda: b"ExpiredToken" in device.link.events)
+
+    device.call("count")
+    assert device.sync() == user.items()
+    assert not {"RevokedToken", "ExpiredToken"} & {*device.call("observed")["errors"]}
+
+
+@for_each_kind
 def a_new_device_frees_room_in_a_full_account(user: User, kind) -> None:
     user.partition.set("old", "v" * 6000)
     device = kind(limits={"stored_bytes": 5000})

@@ -12,6 +12,7 @@ from typing import TypeAlias
 from .. import _limits as limits
 from .. import _wire as wire
 from .._arguments import Delete
+from .._calls import backoff
 from .._errors import Denied, K2VError, Unavailable
 from .._items import Change, Content, CursorMoved, Item, ItemChanged, Prune, Ready, Reset, Value
 from . import batches, remote, shared_stream
@@ -72,12 +73,21 @@ class Receiver:
             await self._rest()
             self.is_ready = False
         except Exception as error:
-            self.is_ready = self._session.is_following = False
-            if isinstance(error, Denied):
-                self._partition._caller.credentials.forget()
-            await self._session.back_off(self._session.receiving, error, self.asked)
+            self.is_ready = False
+            await self._back_off(error)
         finally:
             silence.cancel()
+
+    async def _back_off(self, error: Exception) -> None:
+        # A node ends a watch when its credentials end. That is no outage: the next watch renews them, or is denied.
+        if isinstance(error, Unavailable) and error.code in ("ExpiredToken", "RevokedToken", "AccessDenied"):
+            await asyncio.sleep(backoff(1, limits.COPY_BACKOFF_BASE, limits.COPY_BACKOFF_MAX).seconds)
+            return
+
+        self._session.is_following = False
+        if isinstance(error, Denied):
+            self._partition._caller.credentials.forget()
+        await self._session.back_off(self._session.receiving, error, self.asked)
 
     def _report(self, *, is_receiving: bool) -> None:
         self._session.is_receiving = is_receiving
