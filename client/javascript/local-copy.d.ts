@@ -30,7 +30,7 @@ export interface SyncStatus {
    * credentials, if these come from a function. One that is too large waits ten minutes. `sync`
    * sends all but `EntityTooLarge` and `KeyTooLong` at once. `revert` gives one up. With
    * `MaybeSent`, the copy holds back an item that may have an edit twice, until `set`, `delete` or
-   * `revert`.
+   * `revert`. With `NeedsMerge`, a conflict waits for a tab that has a `merge`.
    */
   readonly refused: readonly { readonly sortKey: string; readonly error: SyncError }[]
   /**
@@ -75,6 +75,9 @@ export interface LocalCopyOptions {
    *
    * If it throws, the error is logged and both values stay, as they do without a `merge`. Then a
    * value wins over a deletion.
+   *
+   * Siblings that the copy already holds are merged when it has caught up with the store. Give every
+   * page that edits the same `merge`. A page that only reads needs none.
    */
   merge?: (base: Content, mine: Content, theirs: Content) => Edit | Promise<Edit>
 }

@@ -29,6 +29,7 @@ import { Content } from './src/values.js'
 export class LocalCopy extends EventTarget {
   #partition
   #disk
+  #hasMerge
   #leadership
   #status
   /** Changes exactly when the status does. */
@@ -70,6 +71,7 @@ export class LocalCopy extends EventTarget {
     super()
     this.#partition = partition
     this.#disk = disk
+    this.#hasMerge = Boolean(merge)
     disk.onChange = (keys) => this.#announce(keys)
     this.#leadership = new Leadership(disk.name, disk.closed, () => {
       this.#announce([])
@@ -128,8 +130,9 @@ export class LocalCopy extends EventTarget {
     const values = new Map(
       pairsOf('setMany', entries).map(([key, value]) => [key, valuesOf(value)]),
     )
+    const options = { isUpdate: false, hasMerge: this.#hasMerge }
     await this.#edit([...values.keys()], (record, edit) => {
-      return record.edited(values.get(record.key), edit, this.#expiryTime(), { isUpdate: false })
+      return record.edited(values.get(record.key), edit, this.#expiryTime(), options)
     })
   }
 
@@ -141,7 +144,7 @@ export class LocalCopy extends EventTarget {
       if (value instanceof Promise) {
         throw new InvalidRequest('the function of update must not be async')
       }
-      return record.edited(valuesOf(value), edit, now, { isUpdate: true })
+      return record.edited(valuesOf(value), edit, now, { isUpdate: true, hasMerge: this.#hasMerge })
     })
   }
 

@@ -1,7 +1,7 @@
 // The only module that uses IndexedDB.
 //
 //   store     key                     value
-//   items     the sort key in UTF-8   a record (record.js); three indexes order the unsent ones
+//   items     the sort key in UTF-8   a record (record.js); indexes list the unsent and unmerged
 //   batches   a batch's id            its writes, until its outcome is known
 //   state     its revision            the one state (state.js)
 //
@@ -14,6 +14,7 @@ import { RANGE_READ_KEYS_MIN } from './limits.js'
 import { Record, same } from './record.js'
 
 const STORES = ['items', 'batches', 'state']
+const INDEXES = ['since', 'small', 'large', 'unmerged']
 
 export class Database {
   #connection
@@ -22,7 +23,7 @@ export class Database {
     const request = indexedDB.open(name, 1)
     request.onupgradeneeded = () => {
       const items = request.result.createObjectStore('items')
-      for (const index of ['since', 'small', 'large']) items.createIndex(index, index)
+      for (const index of INDEXES) items.createIndex(index, index)
       request.result.createObjectStore('batches')
       request.result.createObjectStore('state', { keyPath: 'revision' })
         .createIndex('single', 'single', { unique: true })
@@ -60,6 +61,11 @@ export class Database {
   async oldestUnsent(limit, size) {
     const list = (store) => [store.index(size ?? 'since').getAllKeys(null, limit)]
     const [keys] = await this.#read('items', list)
+    return keys.map(decodeText)
+  }
+
+  async unmergedKeys() {
+    const [keys] = await this.#read('items', (store) => [store.index('unmerged').getAllKeys()])
     return keys.map(decodeText)
   }
 
@@ -166,10 +172,11 @@ function rowOf(record) {
   const row = Object.fromEntries(Object.entries(fields).filter(isFilled))
   if (!same(mine, record.base)) row.mine = mine
   if (record.since) row[record.isLarge ? 'large' : 'small'] = record.since
+  if (record.unmerged) row.unmerged = 1
   return row
 }
 
-function recordOf({ small: _small, large: _large, ...fields }) {
+function recordOf({ small: _small, large: _large, unmerged: _unmerged, ...fields }) {
   return new Record({ mine: fields.base ?? [], ...fields })
 }
 

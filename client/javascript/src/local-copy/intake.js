@@ -10,7 +10,7 @@ import { SLICE_MAX } from './limits.js'
 import { Merges } from './merges.js'
 import { advance, newPosition, see } from './position.js'
 import { accountFor, receiptOf, RECEIPTS } from './receipt.js'
-import { ABSENT, etagOf } from './record.js'
+import { ABSENT, etagOf, remoteItemOf } from './record.js'
 
 export class Intake {
   /** Whether the copy has all that the store had when the watch began. */
@@ -52,7 +52,7 @@ export class Intake {
         const rest = KeyRange.of().after(step.state.forgettingAfter)
         const records = await step.database.page(rest, SLICE_MAX.items)
         for (const record of records) {
-          if (record.base.length || record.maybeSent.length) {
+          if (record.base.length || record.maybeSent.length || record.deferred) {
             step.store(record, record.withoutBase())
           }
         }
@@ -96,6 +96,7 @@ export class Intake {
     const records = await this.#disk.database.records([...this.#disk.state.overtaken])
     const expired = records.filter(({ baseExpires }) => baseExpires.some((at) => at && at < soon))
     await this.#receive(deletions(keysOf(expired)), cursor)
+    if (this.#merge && !this.#session.hasMergedBacklog) await this.#mergeBacklog()
 
     await this.#write(({ state }) => {
       advance(state.position, cursor, { isReady: true })
@@ -106,12 +107,36 @@ export class Intake {
     this.isReady = this.#session.isFollowing = true
   }
 
+  /** Merges the conflicts that arrived while the copy was synced without a working `merge`. */
+  async #mergeBacklog() {
+    const keys = await this.#disk.database.unmergedKeys()
+    while (keys.length) {
+      const records = await this.#disk.database.records(keys.splice(0, SLICE_MAX.items))
+      const items = records.map(({ key, unmerged }) => [key, unmerged])
+      await this.#mergeAndStore(new Map(items.filter(([, item]) => item)))
+    }
+    this.#session.hasMergedBacklog = true
+  }
+
   /** Takes in a Map of some or all of the items that the watch has reported up to `cursor`. */
   async #receive(items, cursor, { isAll = false } = {}) {
     if (!items.size && !isAll) return
-    const merges = new Merges(this.#session.partition.key, this.#merge)
     const receipts = [...items].filter(([key]) => key.startsWith(RECEIPTS))
-    let keys = [...items.keys()].filter((key) => !key.startsWith(RECEIPTS))
+    const others = [...items].filter(([key]) => !key.startsWith(RECEIPTS))
+    const remoteItems = new Map(others.map(([key, item]) => [key, remoteItemOf(item)]))
+
+    await this.#mergeAndStore(remoteItems, async (step, isLast) => {
+      see(step.state.position, cursor)
+      if (!isLast) return
+      for (const [key, item] of receipts) await this.#hear(step, key, item)
+      if (isAll) advance(step.state.position, cursor)
+    })
+  }
+
+  /** Stores a Map of remote items in as many steps as `merge` needs. `endStep` is part of each. */
+  async #mergeAndStore(items, endStep) {
+    const merges = new Merges(this.#session.partition.key, this.#merge)
+    let keys = [...items.keys()]
 
     do {
       await merges.run()
@@ -119,10 +144,7 @@ export class Intake {
         for (const old of await step.records(keys)) {
           this.#store(step, old, items.get(old.key), merges)
         }
-        see(step.state.position, cursor)
-        if (merges.missing.size) return
-        for (const [key, item] of receipts) await this.#hear(step, key, item)
-        if (isAll) advance(step.state.position, cursor)
+        await endStep?.(step, !merges.missing.size)
       })
       keys = [...merges.missing.keys()]
     } while (keys.length)
@@ -137,7 +159,7 @@ export class Intake {
 
     const known = predecessor ? accountFor(predecessor, old, item, this.#disk.lastEditAtOpen) : old
     const merge = (...sides) => merges.resultFor(old.key, sides)
-    const record = known.received(item, merge)
+    const record = known.received(item, this.#merge && merge)
     if (merges.missing.has(old.key)) return
 
     step.store(old, record)

@@ -16,11 +16,8 @@ export class Merges {
     this.#merge = merge
   }
 
-  /**
-   * The merged values. Undefined if there is no `merge`, if it has failed, or if they are missing.
-   */
+  /** The merged values. Undefined if `merge` has failed, or if they are missing. */
   resultFor(key, sides) {
-    if (!this.#merge) return undefined
     const hasSiblings = sides.some((side) => side.length > 1)
     const plain = !hasSiblings && withoutConflict(...sides)
     if (plain) return plain

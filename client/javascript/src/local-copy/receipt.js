@@ -44,21 +44,20 @@ export function encodeReceipt(receipt) {
 
 /**
  * Bases a record from a backup on what the receipt's writer has sent of it, or marks it in doubt.
- * `item` is what the store has now. No edit after the number `lastEdit` can be from the backup.
+ * `item` is the remote item. No edit after the number `lastEdit` can be from the backup.
  */
 export function accountFor(receipt, record, item, lastEdit) {
   const { left } = receipt
-  const isUnchanged = item?.exists && item.etag === record.etag
+  const isUnchanged = item.values.length && item.etag === record.etag
   if (isUnchanged || left.includes(record.since) || record.forgotten.length) return record
 
   const runs = new Map(receipt.runs)
-  const theirs = item?.values.map(toBase64).sort() ?? []
   const mayBeLeft = left.length >= RECEIPT_MAX.left && record.since > left.at(-1)
   const edits = record.edits.filter((edit) => edit.number <= lastEdit && mayCover(runs, edit))
   for (const edit of edits.reverse()) {
     const values = edit.values ?? record.mine
     const isCertain = runs.has(edit.run) && !mayBeLeft && !record.mayLackEditsAfter(edit)
-    if (isCertain || same(values, theirs)) return record.rebased(values)
+    if (isCertain || same(values, item.values)) return record.rebased(values)
     if (runs.has(edit.run)) break
   }
   return edits.length ? record.with({ isInDoubt: true }) : record

@@ -36,6 +36,10 @@ export class Record {
   maybeSent = []
   /** Whether `mine` may hold an edit twice. It is not sent until it is set or reverted. */
   isInDoubt = false
+  /** Whether a tab with a `merge` has made the unsent edit. No other tab decides its conflict. */
+  expectsMerge = false
+  /** The remote item of such a conflict. The rest of the record is as if it had not arrived. */
+  deferred = undefined
 
   /** The edit number at which the item became unsent. */
   since = 0
@@ -59,7 +63,13 @@ export class Record {
   }
 
   get isSendable() {
-    return this.differs && !this.isInDoubt
+    return this.differs && !this.isInDoubt && !this.deferred
+  }
+
+  /** The remote item that a tab with a `merge` has to receive again, if any. */
+  get unmerged() {
+    if (!this.#hasOnlySiblings) return this.deferred
+    return { values: this.base, expires: this.baseExpires, etag: this.etag, tokens: this.tokens }
   }
 
   get isLarge() {
@@ -92,21 +102,28 @@ export class Record {
   }
 
   /** The user has replaced all shown values. An update keeps their expiry, and any doubt. */
-  edited(values, edit, now, { isUpdate }) {
+  edited(values, edit, now, { isUpdate, hasMerge }) {
     // The device's clock may be wrong, so only the store removes the values that it hides.
     const shown = this.shown(now)
     const expired = this.base.filter((value) => hasPassed(this.#baseExpiry(value), now))
     const hidden = same(shown, this.mine) ? [] : expired
-    return this.with({
+    const record = this.with({
       mine: union(values, hidden),
       own: values,
       expires: isUpdate ? latest(shown.map((value) => this.expiryOf(value))) : null,
       isInDoubt: this.isInDoubt && isUpdate,
+      expectsMerge: hasMerge || (this.expectsMerge && isUpdate),
       edits: this.#editsWith(edit),
     })
+
+    // The edit may have ended the reason to defer.
+    if (!this.deferred) return record
+    return record.differs ? record.received(this.deferred) : record.reverted(edit)
   }
 
   reverted(edit) {
+    if (this.deferred) return new Record({ key: this.key }).received(this.deferred)
+
     const stored = this.forgotten.length
       ? { mine: this.forgotten }
       : { mine: this.base, expires: latest(this.baseExpires) }
@@ -115,9 +132,9 @@ export class Record {
 
   /** The store has lost writes. The item meets it as if for the first time. */
   withoutBase() {
-    const { key, mine, own, expires, isSent, isInDoubt } = this
+    const { key, mine, own, expires, isSent, isInDoubt, expectsMerge } = this
     const forgotten = this.base.length ? this.base : this.forgotten
-    return new Record({ key, mine, own, expires, isSent, isInDoubt, forgotten })
+    return new Record({ key, mine, own, expires, isSent, isInDoubt, expectsMerge, forgotten })
   }
 
   /** The store has had these values from this device, though the record did not know. */
@@ -127,16 +144,16 @@ export class Record {
   }
 
   /**
-   * The store now has this item, or none. `merge` gets the base, mine and theirs. It returns the
-   * values to show, or undefined to keep both sides.
+   * The store now has this remote item. `merge`, if the tab has one, gets the base, mine and theirs.
+   * It returns the values to show, or undefined to keep both sides.
    */
   received(item, merge) {
-    const expiries = new Map(item?.values.map((value, at) => [toBase64(value), item.expires[at]]))
-    const theirs = [...expiries.keys()].sort()
-    const record = this.#afterMaybeSent(theirs).#withoutOutlived(theirs).#reconciled(theirs, merge)
+    const { values: theirs, expires: baseExpires, etag, tokens } = item
+    const known = this.#afterMaybeSent(theirs).#withoutOutlived(theirs)
+    const lacksMerge = this.expectsMerge && !merge
+    if (lacksMerge && known.#conflictsWith(theirs)) return this.with({ deferred: item })
 
-    const baseExpires = theirs.map((value) => expiries.get(value))
-    const tokenOf = (value) => Item.valueTokensOf(item)[[...expiries.keys()].indexOf(value)]
+    const record = known.#reconciled(theirs, merge)
     return new Record({
       key: this.key,
       mine: record.mine,
@@ -144,9 +161,10 @@ export class Record {
       expires: record.#isSetToLast || !theirs.length ? record.expires : latest(baseExpires),
       base: theirs,
       baseExpires,
-      etag: etagOf(item),
+      etag,
+      tokens,
       isInDoubt: record.isInDoubt,
-      tokens: theirs.length > 1 ? theirs.map(tokenOf) : [],
+      expectsMerge: record.expectsMerge,
       edits: this.edits.slice(-1),
     })
   }
@@ -187,12 +205,29 @@ export class Record {
       baseExpires: base.map(expiryOf),
       tokens: [],
       forgotten: [],
+      deferred: undefined,
       edits: this.edits.slice(-1),
     })
   }
 
   get #isSetToLast() {
     return this.own.length > 0 && this.expires === null
+  }
+
+  /** Whether it shows several values of the store, and no edit. */
+  get #hasOnlySiblings() {
+    return this.base.length > 1 && !this.isUnsent
+  }
+
+  #isChangedTo(theirs) {
+    const { base, mine, forgotten } = this
+    const hasOutlastedLoss = forgotten.length && (same(theirs, forgotten) || same(theirs, mine))
+    return !same(theirs, base) && !hasOutlastedLoss
+  }
+
+  #conflictsWith(theirs) {
+    const isDeletedByBoth = !this.mine.length && !theirs.length
+    return this.differs && this.#isChangedTo(theirs) && !isDeletedByBoth
   }
 
   #afterMaybeSent(theirs) {
@@ -213,12 +248,13 @@ export class Record {
 
   /** Decides what the user sees after the store has gone from `base` to `theirs`. */
   #reconciled(theirs, merge) {
-    const { base, mine, own, forgotten } = this
-    const hasOutlastedLoss = forgotten.length && (same(theirs, forgotten) || same(theirs, mine))
-    if (same(theirs, base) || hasOutlastedLoss) return this
+    if (!this.#isChangedTo(theirs) && !this.#hasOnlySiblings) return this
 
-    const merged = merge(base, mine, theirs)
-    if (merged) return this.with({ mine: merged, own: own.length ? merged : [] })
+    const { base, mine, own } = this
+    const merged = merge?.(base, mine, theirs)
+    if (merged) {
+      return this.with({ mine: merged, own: own.length ? merged : [], expectsMerge: true })
+    }
 
     const dropped = without(base, mine)
     const added = without(mine, base)
@@ -234,6 +270,19 @@ export class Record {
     const last = this.edits.at(-1)
     if (last && last.run !== edit.run) earlier.push({ ...last, values: this.mine })
     return [...earlier.slice(0, ITEM_EDITS_MAX - 1), edit]
+  }
+}
+
+/** A remote item: the store's `Item`, or its absence, in the form of a record's base. */
+export function remoteItemOf(item) {
+  const expiries = new Map(item?.values.map((value, at) => [toBase64(value), item.expires[at]]))
+  const values = [...expiries.keys()].sort()
+  const tokenOf = (value) => Item.valueTokensOf(item)[[...expiries.keys()].indexOf(value)]
+  return {
+    values,
+    expires: values.map((value) => expiries.get(value)),
+    etag: etagOf(item),
+    tokens: values.length > 1 ? values.map(tokenOf) : [],
   }
 }
 

@@ -15,6 +15,8 @@ export class Session {
   isFollowing = false
   /** Whether the receiver is catching up, or has changes to apply. */
   isReceiving = false
+  /** Whether `merge` has been given the conflicts that earlier sessions left. */
+  hasMergedBacklog = false
   #lagTimer
   #isLagging = false
   #id = randomName()

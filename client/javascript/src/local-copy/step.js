@@ -10,6 +10,12 @@ const MAYBE_SENT = {
   message: 'the store may already have an edit of this item: check it, and then set or revert it',
 }
 
+const NEEDS_MERGE = {
+  name: 'Conflict',
+  code: 'NeedsMerge',
+  message: 'this edit conflicts with a change in the store: open the copy with its `merge`',
+}
+
 export class Step {
   /** The items that now look different to the user. */
   changed = new Set()
@@ -34,14 +40,16 @@ export class Step {
     const { key, isUnsent } = record
     record = isUnsent
       ? record.with({ since: old.since || ++this.state.lastEdit })
-      : record.with({ since: 0, own: [], isInDoubt: false, edits: [] })
+      : record.with({ since: 0, own: [], isInDoubt: false, expectsMerge: false, edits: [] })
     this.state.unsent += isUnsent - old.isUnsent
 
     const hasNewValues = !same(record.mine, old.mine)
     const hasNewDetails = record.expires !== old.expires || isUnsent !== old.isUnsent
     if (hasNewValues || hasNewDetails) this.changed.add(key)
-    if (hasNewValues || old.isInDoubt || !isUnsent) this.forgetRefusal(key)
-    if (record.isInDoubt) this.refuse(key, MAYBE_SENT)
+    const wasHeldBack = old.isInDoubt || old.deferred
+    if (hasNewValues || wasHeldBack || !isUnsent) this.forgetRefusal(key)
+    if (record.deferred) this.refuse(key, NEEDS_MERGE)
+    else if (record.isInDoubt) this.refuse(key, MAYBE_SENT)
     if (sizeOf(record.base) < sizeOf(old.base)) this.retry(['QuotaExceeded'])
 
     const isNeeded = isUnsent || record.mine.length || record.forgotten.length

@@ -18,11 +18,11 @@ from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from . import benchmark, browser_stories, game, history_stories, python_stories, sending_stories, stories
+from . import benchmark, browser_stories, game, history_stories, python_stories, sending_stories, stories, tab_stories
 from .devices import BrowserDevice, PythonDevice, serve_page
 from .store import Store, User
 
-STORY_MODULES = [stories, sending_stories, history_stories, python_stories, browser_stories]
+STORY_MODULES = [stories, sending_stories, history_stories, tab_stories, python_stories, browser_stories]
 
 
 def main(troupe: str, package: str, nodes: str, *trials: str) -> None:

@@ -15,7 +15,7 @@ from .state import Health, State
 from .status import SyncError, SyncStatus, summary_of
 from .step import SCHEMA, Step
 
-APPLICATION_ID = int.from_bytes(b"K2Vl")
+APPLICATION_ID = int.from_bytes(b"K2Vm")
 """Marks an SQLite file as a copy in this format."""
 
 NO_ROOM = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE)

@@ -24,7 +24,7 @@ from . import remote
 from .disk import Disk
 from .receipt import RECEIPTS
 from .receiver import Merge
-from .record import Edit, Record, values_of
+from .record import Edit, Record, Values, values_of
 from .sender import PASSING_REFUSALS, UNDELIVERABLE
 from .status import SyncError, SyncStatus, error_of
 from .step import KeyRange, Step
@@ -72,7 +72,8 @@ class LocalCopy:
         `merge(base, mine, theirs)` decides an item that both sides have changed, even to the same value. A side that is
         deleted does not exist. Nor does `base` for a new item, for siblings, and after the store has lost writes. If it
         raises, that is logged and both values stay, as they do without a `merge`. Then a value wins over a deletion.
-        If the item is edited while `merge` runs, it is called again.
+        If the item is edited while `merge` runs, it is called again. Siblings that the copy already holds are merged
+        when it has caught up. Give every process that edits the same `merge`. One that only reads needs none.
 
         `on_change` follows each change of items or of `status`. It gets the items' keys, or `None` if another process
         has changed items. Both run in the copy's thread: neither may call `sync`, and `merge` must not edit the copy.
@@ -164,8 +165,7 @@ class LocalCopy:
 
         with self._disk.step() as step:
             for key, mine in edits.items():
-                record = step.record(key)
-                step.store(record, record.edited(mine, self._next_edit(step), self._expiry_time(), is_update=False))
+                self._edit(step, step.record(key), mine, self._expiry_time(), is_update=False)
 
     def update(self, sort_key: str, change: Callable[[LocalItem], Value | Delete]) -> None:
         """Reads and sets an item in one step, and keeps its expiry. `change` must not use the copy."""
@@ -174,7 +174,7 @@ class LocalCopy:
             record = step.record(_editable(sort_key))
             now = self._expiry_time()
             mine = values_of(change(self._item(record, now)))
-            step.store(record, record.edited(mine, self._next_edit(step), now, is_update=True))
+            self._edit(step, record, mine, now, is_update=True)
 
     def revert(self, sort_key: str) -> None:
         """Discards an item's unsent edits. If they turn out to have reached the store, they are undone there."""
@@ -227,6 +227,10 @@ class LocalCopy:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _edit(self, step: Step, record: Record, values: Values, now: float, *, is_update: bool) -> None:
+        edit = self._next_edit(step)
+        step.store(record, record.edited(values, edit, now, is_update=is_update, has_merge=self._syncer.has_merge))
 
     def _next_edit(self, step: Step) -> Edit:
         runs = step.state.runs

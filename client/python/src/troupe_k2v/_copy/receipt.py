@@ -9,7 +9,7 @@ from typing import Self
 from .. import _limits as limits
 from .. import _wire as wire
 from .._items import Item
-from .record import Edit, Record, encoded
+from .record import Edit, Record, RemoteItem
 
 RECEIPTS = "~copy/"
 """Begins the sort keys of receipts."""
@@ -57,22 +57,21 @@ class Receipt:
         body = wire.body(fields)
         return body.ljust(math.ceil(len(body) / limits.COPY_RECEIPT_BLOCK_BYTES) * limits.COPY_RECEIPT_BLOCK_BYTES)
 
-    def account_for(self, record: Record, item: Item | None, last_edit: int) -> Record:
+    def account_for(self, record: Record, item: RemoteItem, last_edit: int) -> Record:
         """Bases a record from a backup on what the receipt's writer has sent of it, or marks it as in doubt.
 
         `item` is what the store has now. No edit after the number `last_edit` can be from the backup.
         """
-        is_unchanged = item and item.etag == record.etag
+        is_unchanged = item.values and item.etag == record.etag
         if is_unchanged or record.since in self.left or record.forgotten:
             return record
 
-        theirs = sorted(map(encoded, item.values)) if item else []
         may_be_left = len(self.left) >= limits.COPY_RECEIPT_LEFT_MAX and record.since > self.left[-1]
         edits = [edit for edit in record.edits if edit.number <= last_edit and self._may_cover(edit)]
         for edit in reversed(edits):
             values = record.mine if edit.values is None else edit.values
             is_certain = edit.run in self.runs and not may_be_left and not record.may_lack_edits_after(edit)
-            if is_certain or values == theirs:
+            if is_certain or values == item.values:
                 return record.rebased(values)
             if edit.run in self.runs:
                 break

@@ -18,7 +18,7 @@ from .._items import Change, Content, CursorMoved, Item, ItemChanged, Prune, Rea
 from . import batches, remote, shared_stream
 from .position import Position
 from .receipt import RECEIPTS, Receipt
-from .record import ABSENT, Record, Values, etag_of, values_of
+from .record import ABSENT, Record, RemoteItem, Values, etag_of, values_of
 from .session import Session
 from .status import SyncProgress
 from .step import KeyRange, Step
@@ -47,6 +47,7 @@ class Receiver:
         self._merge = merge
         self._attempt: asyncio.Task[None] | None = None
         self._has_asked_total = False
+        self._has_merged_backlog = False
         self._rests_at = 0.0
 
     async def run(self) -> None:
@@ -213,7 +214,7 @@ class Receiver:
             with self._disk.step() as step:
                 records = step.page(KeyRange().above(after))
                 for record in records:
-                    if record.base or record.maybe_sent:
+                    if record.base or record.maybe_sent or record.deferred:
                         step.store(record, record.without_base())
                 step.state.forgetting_after = records[-1].key if records else None
             await asyncio.sleep(limits.COPY_SLICE_PAUSE)
@@ -242,6 +243,8 @@ class Receiver:
             overtaken = [step.record(key) for key in step.state.overtaken]
         if expired := [record.key for record in overtaken if any(at and at < soon for at in record.base_expires)]:
             await self._receive(dict.fromkeys(expired), ready)
+        if self._merge and not self._has_merged_backlog:
+            await self._merge_backlog()
 
         with self._disk.step() as step:
             state = step.state
@@ -251,9 +254,35 @@ class Receiver:
             state.progress = state.predecessor = None
         self.is_ready = self._session.is_following = True
 
+    async def _merge_backlog(self) -> None:
+        """Merges the conflicts that arrived while the copy was synced without a working `merge`."""
+        with self._disk.step(writes=False) as step:
+            keys = step.unmerged_keys()
+
+        for first in range(0, len(keys), limits.COPY_SLICE_ITEMS):
+            with self._disk.step(writes=False) as step:
+                records = [step.record(key) for key in keys[first : first + limits.COPY_SLICE_ITEMS]]
+            await self._merge_and_store({record.key: record.unmerged for record in records if record.unmerged})
+            await asyncio.sleep(limits.COPY_SLICE_PAUSE)
+        self._has_merged_backlog = True
+
     async def _receive(self, items: dict[str, Item | None], last: Change, *, is_all: bool = False) -> None:
         """Takes in some or all of the items that the watch has reported up to `last`. `None` is a deleted item."""
         receipts = {key: items.pop(key) for key in list(items) if key.startswith(RECEIPTS)}
+
+        def end_step(step: Step, is_last: bool) -> None:
+            step.state.position.see(last.cursor)
+            if is_last:
+                self._hear(step, receipts)
+                if is_all:
+                    step.state.position.advance(last.cursor)
+
+        await self._merge_and_store({key: RemoteItem.of(item) for key, item in items.items()}, end_step)
+
+    async def _merge_and_store(
+        self, items: dict[str, RemoteItem], end_step: Callable[[Step, bool], None] = lambda *_: None
+    ) -> None:
+        """Stores the items in as many steps as `merge` needs. `end_step` is part of each."""
         while True:
             # `merge` may be slow, so it runs between two steps, and again for an item that was edited meanwhile.
             with self._disk.step(writes=False) as step:
@@ -263,15 +292,12 @@ class Receiver:
 
             with self._disk.step() as step:
                 items = {key: items[key] for key in self._store(step, merged)}
-                step.state.position.see(last.cursor)
-                if not items:
-                    self._hear(step, receipts)
-                    if is_all:
-                        step.state.position.advance(last.cursor)
-                    return
+                end_step(step, not items)
+            if not items:
+                return
             await asyncio.sleep(0)
 
-    def _merged(self, record: Record, item: Item | None) -> Record:
+    def _merged(self, record: Record, item: RemoteItem) -> Record:
         if predecessor := self._disk.state.predecessor:
             record = predecessor.account_for(record, item, self._disk.last_edit_at_open)
         return record.received(item, partial(self._call_merge, record.key) if self._merge else None)

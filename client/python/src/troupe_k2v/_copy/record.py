@@ -41,6 +41,29 @@ class ItemWrite(NamedTuple):
     token: str | None = None
 
 
+class RemoteItem(NamedTuple):
+    """The store's item, or its absence, in the form of a record's base."""
+
+    values: Values
+    expires: list[float | None]
+    etag: str
+    tokens: list[str]
+
+    @classmethod
+    def of(cls, item: Item | None) -> Self:
+        if not item:
+            return cls([], [], ABSENT, [])
+        expiries = dict(zip(map(encoded, item.values), item.expires, strict=True))
+        tokens = dict(zip(expiries, item._value_tokens, strict=False))
+        values = sorted(expiries)
+        return cls(
+            values,
+            expires=[expiries[value] for value in values],
+            etag=item.etag,
+            tokens=[tokens[value] for value in values if tokens],
+        )
+
+
 @dataclass(frozen=True)
 class Record:
     key: str
@@ -67,6 +90,10 @@ class Record:
     """Its value in a batch whose outcome nobody knows, because the receipt was removed."""
     is_in_doubt: bool = False
     """Whether `mine` may hold an edit twice. It is not sent until the application sets or reverts it."""
+    expects_merge: bool = False
+    """Whether a process with a `merge` has made the unsent edit. No other process decides its conflict."""
+    deferred: RemoteItem | None = None
+    """The store's side of such a conflict. The rest of the record is as if it had not arrived."""
 
     since: int = 0
     """The edit number at which the item became unsent."""
@@ -84,7 +111,14 @@ class Record:
 
     @property
     def is_sendable(self) -> bool:
-        return self.differs and not self.is_in_doubt
+        return self.differs and not self.is_in_doubt and not self.deferred
+
+    @property
+    def unmerged(self) -> RemoteItem | None:
+        """What a process with a `merge` has to receive again."""
+        if self._has_only_siblings():
+            return RemoteItem(self.base, self.base_expires, self.etag, self.tokens)
+        return self.deferred
 
     @property
     def growth(self) -> int:
@@ -102,22 +136,31 @@ class Record:
     def may_lack_edits_after(self, edit: Edit) -> bool:
         return len(self.edits) >= limits.COPY_ITEM_EDITS_MAX and edit == self.edits[-2]
 
-    def edited(self, values: Values, edit: Edit, now: float, *, is_update: bool) -> Self:
+    def edited(self, values: Values, edit: Edit, now: float, *, is_update: bool, has_merge: bool) -> "Record":
         """The user has replaced all values that the copy shows. An update keeps their expiry, and any doubt."""
         # The device's clock may be wrong, so only the store removes the values that it hides.
         shown = self.shown(now)
         expired = [value for value in self.base if has_passed(self._base_expiry(value), now)]
         hidden = expired if shown != self.mine else []
-        return replace(
+        record = replace(
             self,
             mine=sorted({*values, *hidden}),
             own=values,
             expires=latest(map(self.expiry_of, shown)) if is_update else None,
             is_in_doubt=self.is_in_doubt and is_update,
+            expects_merge=has_merge or (self.expects_merge and is_update),
             edits=self._edits_with(edit),
         )
 
-    def reverted(self, edit: Edit) -> Self:
+        # The edit may have ended the reason to defer.
+        if not self.deferred:
+            return record
+        return record.received(self.deferred, None) if record.differs else record.reverted(edit)
+
+    def reverted(self, edit: Edit) -> "Record":
+        if self.deferred:
+            return Record(self.key).received(self.deferred, None)
+
         mine = self.forgotten or self.base
         expires = self.expires if self.forgotten else latest(self.base_expires)
         return replace(self, mine=mine, own=[], expires=expires, is_in_doubt=False, edits=self._edits_with(edit))
@@ -125,30 +168,33 @@ class Record:
     def without_base(self) -> "Record":
         """The store has lost writes. The item meets it as if for the first time."""
         record = Record(self.key, self.mine, self.own, self.expires, forgotten=self.base or self.forgotten)
-        return replace(record, is_sent=self.is_sent, is_in_doubt=self.is_in_doubt)
+        return replace(record, is_sent=self.is_sent, is_in_doubt=self.is_in_doubt, expects_merge=self.expects_merge)
 
     def rebased(self, sent: Values) -> Self:
         """The store has had these values from this device, though the record did not know."""
         return replace(self, base=sent, base_expires=[self.expires] * len(sent), own=without(self.own, sent))
 
-    def received(self, item: Item | None, merge: MergeValues | None) -> "Record":
-        """The store now has this item, or none."""
-        expiries = dict(zip(map(encoded, item.values), item.expires, strict=True)) if item else {}
-        theirs = sorted(expiries)
-        record = self._after_maybe_sent(theirs)._without_outlived(theirs)._reconciled(theirs, merge)
+    def received(self, item: RemoteItem, merge: MergeValues | None) -> "Record":
+        """The store now has this item."""
+        theirs = item.values
+        known = self._after_maybe_sent(theirs)._without_outlived(theirs)
+        lacks_merge = self.expects_merge and not merge
+        if lacks_merge and known._conflicts_with(theirs):
+            return replace(self, deferred=item)
 
-        tokens = dict(zip(expiries, item._value_tokens, strict=False)) if item else {}
+        record = known._reconciled(theirs, merge)
         is_set_to_last = bool(record.own) and record.expires is None
         return Record(
             self.key,
             record.mine,
             record.own,
-            expires=record.expires if is_set_to_last or not theirs else latest(expiries.values()),
+            expires=record.expires if is_set_to_last or not theirs else latest(item.expires),
             base=theirs,
-            base_expires=[expiries[value] for value in theirs],
-            etag=etag_of(item),
-            tokens=[tokens[value] for value in theirs if tokens],
+            base_expires=item.expires,
+            etag=item.etag,
+            tokens=item.tokens,
             is_in_doubt=record.is_in_doubt,
+            expects_merge=record.expects_merge,
             edits=self.edits[-1:],
         )
 
@@ -182,8 +228,21 @@ class Record:
             base_expires=[expiries[value] for value in base],
             tokens=[],
             forgotten=[],
+            deferred=None,
             edits=self.edits[-1:],
         )
+
+    def _has_only_siblings(self) -> bool:
+        """Whether it shows several values of the store, and no edit."""
+        return len(self.base) > 1 and not self.is_unsent
+
+    def _is_changed_to(self, theirs: Values) -> bool:
+        has_outlasted_loss = bool(self.forgotten) and theirs in (self.forgotten, self.mine)
+        return theirs != self.base and not has_outlasted_loss
+
+    def _conflicts_with(self, theirs: Values) -> bool:
+        is_deleted_by_both = not self.mine and not theirs
+        return self.differs and self._is_changed_to(theirs) and not is_deleted_by_both
 
     def _after_maybe_sent(self, theirs: Values) -> Self:
         if not self.maybe_sent or theirs == self.base:
@@ -202,14 +261,13 @@ class Record:
 
     def _reconciled(self, theirs: Values, merge: MergeValues | None) -> Self:
         """Decides what the user sees after the store has gone from `base` to `theirs`."""
-        has_outlasted_loss = bool(self.forgotten) and theirs in (self.forgotten, self.mine)
-        if theirs == self.base or has_outlasted_loss:
+        if not self._is_changed_to(theirs) and not self._has_only_siblings():
             return self
 
         if merge:
             try:
                 mine = merged(self.base, self.mine, theirs, merge)
-                return replace(self, mine=mine, own=mine if self.own else [])
+                return replace(self, mine=mine, own=mine if self.own else [], expects_merge=True)
             except Exception:
                 LOG.exception("`merge` has failed, so both values stay")
 

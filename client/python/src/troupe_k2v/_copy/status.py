@@ -35,7 +35,8 @@ class SyncStatus:
 
     `sync` sends them too, unless they are too large. `revert` gives one up. The code `Undeliverable` marks a large
     item whose requests break off while others pass, as at a proxy's limit. With `MaybeSent`, the copy itself holds back
-    an item that may have an edit twice, until `set`, `delete` or `revert`.
+    an item that may have an edit twice, until `set`, `delete` or `revert`. With `NeedsMerge`, a conflict waits for a
+    process that has a `merge`.
     """
     error: SyncError | None
     """Why the last attempt failed, or else the last refusal.

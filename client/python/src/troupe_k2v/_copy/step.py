@@ -9,14 +9,14 @@ from typing import Self
 
 from .. import _limits as limits
 from .._items import encode_text
-from .record import Edit, ItemWrite, Record, size_of
+from .record import Edit, ItemWrite, Record, RemoteItem, size_of
 from .state import Batch, State
 from .status import SyncError
 
 TABLES = {
     "state": "id INTEGER PRIMARY KEY, json TEXT NOT NULL",
     # `since` is NULL unless the item is unsent.
-    "items": "key TEXT PRIMARY KEY, since INTEGER, size INTEGER NOT NULL, json TEXT NOT NULL",
+    "items": "key TEXT PRIMARY KEY, since INTEGER, size INTEGER NOT NULL, is_unmerged INTEGER, json TEXT NOT NULL",
     "refusals": "key TEXT PRIMARY KEY, is_due INTEGER NOT NULL, name TEXT, code TEXT, message TEXT",
     "batches": "id TEXT PRIMARY KEY, json TEXT NOT NULL",
 }
@@ -24,11 +24,15 @@ TABLES = {
 SCHEMA = [
     *(f"CREATE TABLE IF NOT EXISTS {name} ({columns})" for name, columns in TABLES.items()),
     "CREATE INDEX IF NOT EXISTS unsent ON items (since, key, size) WHERE since IS NOT NULL",
+    "CREATE INDEX IF NOT EXISTS unmerged ON items (key) WHERE is_unmerged",
     "CREATE INDEX IF NOT EXISTS blocked ON refusals (code) WHERE NOT is_due",
 ]
 
 MAYBE_SENT = SyncError(
     "Conflict", "MaybeSent", "the store may already have an edit of this item: check it, and then set or revert it"
+)
+NEEDS_MERGE = SyncError(
+    "Conflict", "NeedsMerge", "this edit conflicts with a change in the store: open the copy with its `merge`"
 )
 
 
@@ -90,22 +94,25 @@ class Step:
         is_unsent = new.is_unsent
         if is_unsent:
             new = replace(new, since=old.since or self.next_edit_number())
-        elif was_unsent or new.edits:
-            new = replace(new, since=0, own=[], is_in_doubt=False, edits=[])
+        elif was_unsent or new.edits or new.expects_merge:
+            new = replace(new, since=0, own=[], is_in_doubt=False, expects_merge=False, edits=[])
         self.state.unsent += is_unsent - was_unsent
 
         if (new.mine, new.expires, is_unsent) != (old.mine, old.expires, was_unsent):
             self.changed.add(new.key)
-        if was_unsent and (new.mine != old.mine or old.is_in_doubt or not is_unsent):
+        was_held_back = old.is_in_doubt or old.deferred
+        if was_unsent and (new.mine != old.mine or was_held_back or not is_unsent):
             self.forget_refusal(new.key)
-        if new.is_in_doubt:
+        if new.deferred:
+            self.refuse(new.key, NEEDS_MERGE)
+        elif new.is_in_doubt:
             self.refuse(new.key, MAYBE_SENT)
         if size_of(new.base) < size_of(old.base):
             self.retry("QuotaExceeded")
 
         if is_unsent or new.mine or new.forgotten:
-            row = [new.key, new.since or None, size_of(new.mine), _encode(new)]
-            self._execute("REPLACE INTO items VALUES (?, ?, ?, ?)", row)
+            row = [new.key, new.since or None, size_of(new.mine), bool(new.unmerged), _encode(new)]
+            self._execute("REPLACE INTO items VALUES (?, ?, ?, ?, ?)", row)
         else:
             self._execute("DELETE FROM items WHERE key = ?", [new.key])
 
@@ -117,6 +124,9 @@ class Step:
         """Their keys, each with its `since`."""
         query = "SELECT key, since FROM items WHERE since IS NOT NULL ORDER BY since LIMIT ?"
         return self._execute(query, [count]).fetchall()
+
+    def unmerged_keys(self) -> list[str]:
+        return [key for (key,) in self._execute("SELECT key FROM items WHERE is_unmerged")]
 
     def sendable(self) -> Generator[tuple[str, int], None, None]:
         """The key and the size of each unsent item that is not blocked, oldest first."""
@@ -171,4 +181,6 @@ def _decode(text: str) -> Record:
     fields = json.loads(text)
     fields.setdefault("mine", fields.get("base", []))
     fields["edits"] = [Edit(*edit) for edit in fields.get("edits", [])]
+    if "deferred" in fields:
+        fields["deferred"] = RemoteItem(*fields["deferred"])
     return Record(**fields)

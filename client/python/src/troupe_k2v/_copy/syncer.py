@@ -24,6 +24,7 @@ class Syncer:
     def __init__(
         self, partition: AsyncPartition, disk: Disk, merge: Merge | None, on_change: OnChange | None, background: bool
     ) -> None:
+        self.has_merge = merge is not None
         self._partition = partition
         self._disk = disk
         self._merge = merge
