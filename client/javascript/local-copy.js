@@ -73,16 +73,14 @@ export class LocalCopy extends EventTarget {
     this.#disk = disk
     this.#hasMerge = Boolean(merge)
     disk.onChange = (keys) => this.#announce(keys)
-    this.#leadership = new Leadership(disk.name, disk.closed, () => {
+
+    const syncer = new Syncer(partition, disk, merge)
+    this.#leadership = new Leadership(disk.name, disk.closed, syncer, () => {
       this.#announce([])
       disk.condition.notify()
     })
     this.#renewStatus()
-
-    const syncer = new Syncer(partition, disk, merge)
-    this.#leadership
-      .run((term, publish) => syncer.run(term, publish))
-      .catch((error) => disk.close(error))
+    this.#leadership.run().catch((error) => disk.close(error))
   }
 
   get status() {
@@ -156,19 +154,15 @@ export class LocalCopy extends EventTarget {
   async sync(options) {
     checkCount('sync', arguments, 1)
     const { signal } = checked('sync', options, ['signal'])
-    const disk = this.#disk
-    const ticket = await disk.write((step) => {
-      step.retry([...PASSING_REFUSALS, 'Undeliverable'])
-      return ++step.state.asked
-    }, 'relaxed')
+    this.#leadership.restoreRank()
 
-    await disk.condition.until(() => {
-      if (disk.state.answered >= ticket) return true
-      disk.closed.throwIfAborted()
-      const { failedSyncs } = this.#leadership.report
-      if (failedSyncs?.asked >= ticket) throw errorOf(failedSyncs.error)
-      return false
-    }, signal)
+    for (;;) {
+      const { rank, error } = await this.#askLeader(signal)
+      // This tab is taking over from a leader that can do less, so that one's result is not final.
+      if (rank < this.#leadership.rank) continue
+      if (error) throw errorOf(error)
+      return
+    }
   }
 
   close() {
@@ -186,6 +180,27 @@ export class LocalCopy extends EventTarget {
 
     const signal = AbortSignal.timeout(FAREWELL_TIMEOUT_MS)
     if (batches) await this.#partition.delete(receipt, { signal }).catch(() => {})
+  }
+
+  /** Has the leader sync once. Returns its `rank`, and the `error` if it has failed. */
+  async #askLeader(signal) {
+    const disk = this.#disk
+    const ticket = await disk.write((step) => {
+      step.retry([...PASSING_REFUSALS, 'Undeliverable'])
+      return ++step.state.asked
+    }, 'relaxed')
+
+    let result
+    await disk.condition.until(() => (result = this.#resultOf(ticket)), signal)
+    return result
+  }
+
+  #resultOf(ticket) {
+    const { state, closed } = this.#disk
+    if (state.answered >= ticket) return { rank: state.answeredRank }
+    closed.throwIfAborted()
+    const { failedSyncs } = this.#leadership.report
+    return failedSyncs?.asked >= ticket ? failedSyncs : undefined
   }
 
   /** Replaces each item's record by what `change` makes of it, all in one step. */

@@ -13,6 +13,8 @@ export const RANGE_READ_KEYS_MIN = 16
 export const STEP_WAIT_MAX_MS = 1_000
 /** How often tabs ping the one that syncs. They take over if a ping is unanswered at the next. */
 export const LEADER_PING_MS = 1_500
+/** How often a tab that has lost the lead because of its credentials tries them again. */
+export const ACCESS_CHECK_PAUSE_MS = 15_000
 
 // --- Receiving
 

@@ -80,7 +80,10 @@ export class Sender {
 
     await this.#session.write(({ state }) => {
       if (!this.#receiver.isReady || hasSendable(state)) return
-      state.answered = Math.max(state.answered, this.#receiver.asked)
+      if (this.#receiver.asked > state.answered) {
+        state.answered = this.#receiver.asked
+        state.answeredRank = this.#session.rank
+      }
       if (isSyncWaiting(state)) this.#receiver.restart()
     })
   }
@@ -120,6 +123,7 @@ export class Sender {
   }
 
   async #confirmed(batch, keys, stamp) {
+    this.#session.isWriteDenied = false
     await this.#session.write((step) => {
       this.#rewind(step)
       return batches.confirm(step, batch, stamp)
@@ -158,6 +162,7 @@ export class Sender {
       if (step.state.batch.hasSkipped) this.#rewind(step)
       const writes = await batches.abandon(step, batch)
       if (isRetried) return
+      if (refusal.code === 'AccessDenied') this.#session.isWriteDenied = true
 
       if (writes.length > 1 && !REFUSALS_OF_ANY_ITEM.includes(refusal.code)) {
         this.#planner.split(await step.records(keysOf(writes)))

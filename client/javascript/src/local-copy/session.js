@@ -1,9 +1,10 @@
 // What the receiver and the sender share while their tab is the one that syncs.
 
 import { randomName } from '../encoding.js'
-import { Conflict, isTransient, SlowDown } from '../errors.js'
+import { Conflict, Denied, isTransient, SlowDown } from '../errors.js'
 import { Partition } from '../partition.js'
 import { pause } from '../time.js'
+import { RANK } from './leadership.js'
 import { BACKOFF_MS, LAG_MAX_MS, LOSSES } from './limits.js'
 import { Turns } from './turns.js'
 
@@ -17,6 +18,9 @@ export class Session {
   isReceiving = false
   /** Whether `merge` has been given the conflicts that earlier sessions left. */
   hasMergedBacklog = false
+  /** Whether a batch was refused for lack of access, and none has been applied since. */
+  isWriteDenied = false
+  #bestRank
   #lagTimer
   #isLagging = false
   #id = randomName()
@@ -24,20 +28,28 @@ export class Session {
   #publish
 
   /** `term` ends it, and `publish` tells all tabs how it goes. */
-  constructor(partition, disk, term, publish) {
+  constructor(partition, disk, bestRank, term, publish) {
     this.partition = partition
     this.caller = Partition.callerOf(partition)
     this.disk = disk
     this.signal = this.#over.signal
+    this.#bestRank = bestRank
     this.#publish = publish
     term.addEventListener('abort', () => this.end(), { signal: this.signal })
   }
 
+  get rank() {
+    if ([this.receiving.last, this.sending.last].some(isLackOfAccess)) return RANK.cannotRead
+    return this.isWriteDenied ? RANK.cannotWrite : this.#bestRank
+  }
+
   /** Shuts out the session before, whose tab may thaw in the middle of anything. */
   async begin() {
-    const claim = ({ state }) => {
+    const claim = (step) => {
       this.signal.throwIfAborted()
-      state.leader = this.#id
+      step.state.leader = this.#id
+      // This tab's credentials may allow what the last leader's did not.
+      step.retry(['AccessDenied'])
     }
     for (;;) {
       try {
@@ -72,7 +84,7 @@ export class Session {
     const offline = isOutage(error)
     this.#timeLag()
     const live = this.isFollowing && !this.#isLagging && !error
-    this.#publish({ live, offline, error: error && summaryOf(error) })
+    this.#publish({ live, offline, error: error && summaryOf(error), rank: this.rank })
     this.disk.condition.notify()
   }
 
@@ -84,7 +96,9 @@ export class Session {
     failures.last = error
     this.report()
     const mayPass = isOutage(error) || error instanceof SlowDown
-    if (!mayPass) this.#publish({ failedSyncs: { asked, error: summaryOf(error) } })
+    if (!mayPass) {
+      this.#publish({ failedSyncs: { asked, rank: this.rank, error: summaryOf(error) } })
+    }
 
     const wasFollowing = this.isFollowing
     const hasNewChance = (state) => state.asked > asked || (this.isFollowing && !wasFollowing)
@@ -117,6 +131,10 @@ export class Session {
 /** What tabs can share of an error. */
 export function summaryOf({ name, code, message }) {
   return { name, code: typeof code === 'string' ? code : '', message }
+}
+
+function isLackOfAccess(error) {
+  return error instanceof Denied || error?.code === 'NoCredentials'
 }
 
 function isOutage(error) {

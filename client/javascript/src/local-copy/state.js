@@ -53,5 +53,7 @@ export function newState(revision) {
     /** The calls of `sync` that have begun, and those that may end. */
     asked: 0,
     answered: 0,
+    /** The rank of the leader that has answered last. */
+    answeredRank: 0,
   }
 }

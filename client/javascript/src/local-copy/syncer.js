@@ -1,9 +1,13 @@
 // The work of the tab that syncs: a receiver and a sender side by side, and the retries of
 // refusals.
 
+import { Denied } from '../errors.js'
+import { Partition } from '../partition.js'
 import { pause } from '../time.js'
+import { RANK } from './leadership.js'
 import { BACKOFF_MS, REFUSAL_PAUSE_MS } from './limits.js'
 import { Receiver } from './receiver.js'
+import { readReceipt } from './remote.js'
 import { LASTING_REFUSALS, PASSING_REFUSALS, Sender } from './sender.js'
 import { Session } from './session.js'
 
@@ -19,10 +23,28 @@ export class Syncer {
     this.#merge = merge
   }
 
-  /** Syncs until `term` is aborted. Then it breaks off, as a crash would. */
+  /** The tab's rank while its credentials work. */
+  get bestRank() {
+    return this.#merge ? RANK.full : RANK.cannotMerge
+  }
+
+  async canRead() {
+    try {
+      await readReceipt(this.#partition, this.#disk.state.receipt, this.#disk.closed)
+      return true
+    } catch (error) {
+      if (error instanceof Denied) Partition.callerOf(this.#partition).dropCredentials()
+      return false
+    }
+  }
+
+  /**
+   * Syncs until `term` is aborted. Then it breaks off, as a crash would. `publish` changes fields
+   * of the leader's report.
+   */
   async run(term, publish) {
     while (!term.aborted) {
-      const session = new Session(this.#partition, this.#disk, term, publish)
+      const session = new Session(this.#partition, this.#disk, this.bestRank, term, publish)
       try {
         await this.#serve(session)
       } catch (error) {

@@ -225,6 +225,12 @@ COPY_REST_MAX = 3600.0
 COPY_POLL_PAUSE = 0.25
 """How often a `LocalCopy` looks for what other processes have written to its file."""
 
+COPY_HANDOVER_MAX = 2.0
+"""How long the lead is left to a waiting process of a higher rank, which may have died. It needs one such pause."""
+
+COPY_ACCESS_CHECK_PAUSE = 15.0
+"""How often a process that has lost the lead because of its credentials tries them again."""
+
 COPY_BUSY_MAX = 60.0
 """How long it waits for their transactions. Then the caller sees `sqlite3.OperationalError`."""
 

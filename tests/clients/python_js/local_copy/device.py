@@ -28,7 +28,8 @@ class Application:
         self.merge_gate.set()
         self.merge_seconds = 0
         self.partition = Bucket(bucket["bucket"], bucket["endpoints"], credentials)[partition_key]
-        self.copy = LocalCopy.open(self.partition, name, merge=merge and self.merge, on_change=self.note)
+        file = name.split("/")[0]
+        self.copy = LocalCopy.open(self.partition, file, merge=merge and self.merge, on_change=self.note)
         self.is_open.set()
 
     def note(self, keys):

@@ -16,7 +16,7 @@ from .store import WAIT_SECONDS_MAX, Link, User
 
 HERE = Path(__file__).parent
 CREDENTIALS = {}
-"""By the name of a device, the function that issues its credentials."""
+"""By the name of a device, or DEVICE/TAB, the function that issues its credentials."""
 
 
 class Device:
@@ -33,14 +33,17 @@ class Device:
         user.cleanup.callback(self.end)
         self.open()
 
-    def open(self) -> None:
+    def open(self, **options) -> None:
         """Adds a tab."""
         self.tabs.append(self.new_tab())
-        self.open_copy()
+        self.open_copy(**options)
 
-    def open_copy(self) -> None:
+    def open_copy(self, credentials=None, is_viewer: bool = False) -> None:
+        """The tab may have its own function for `credentials`. A viewer gives no `merge`."""
         bucket = {"bucket": BUCKET, "endpoints": self.link.endpoints}
-        self.call("open", self.name, bucket, self.user.partition.key, self.merge)
+        issuer = f"{self.name}/{secrets.token_hex(4)}"
+        CREDENTIALS[issuer] = credentials or CREDENTIALS[self.name]
+        self.call("open", issuer, bucket, self.user.partition.key, None if is_viewer else self.merge)
 
     def call(self, name: str, *arguments, tab: int = -1):
         result = self.run(self.tabs[tab], name, arguments)

@@ -34,6 +34,7 @@ WEIGHTS = {
     "release": 3,
     "kill": 3,
     "open_tab": 2,
+    "view": 3,
     "shorten_credentials": 2,
     "insert": 3,
     "collect": 1,
@@ -129,6 +130,19 @@ class Game:
     def open_tab(self, device: Device) -> None:
         if len(device.tabs) == 1:
             device.open()
+
+    def view(self, device: Device) -> None:
+        """For a while the only tab is one without a `merge`. It finds unsent edits."""
+        self.go_down(device)
+        self.count(device)
+        self.add(device)
+        device.open(is_viewer=True)
+        while len(device.tabs) > 1:
+            device.kill(device.tabs.pop(0))
+
+        device.link.set_up(True)
+        device.call("sync", 2)
+        device.restart()
 
     def shorten_credentials(self, device: Device) -> None:
         device.limits = {} if device.limits else {"expires_in": 2}

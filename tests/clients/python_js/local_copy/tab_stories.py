@@ -2,8 +2,9 @@
 
 from troupe_k2v import Write
 
+from .browser_stories import in_a_browser
 from .devices import Device
-from .store import User
+from .store import WAIT_SECONDS_MAX, User, wait_until
 from .stories import SAMPLE, for_each_kind
 
 SAMPLE += ["a_conflict_keeps_its_base_until_a_tab_can_merge_it"]
@@ -79,3 +80,74 @@ def a_merge_that_a_later_release_adds_gets_the_old_siblings_once(user: User, kin
     merged = {"count": ["3"], "unmergeable": ["1", "2"], **{key: ["1 2"] for key in keys}}
     for device in devices:
         assert device.sync() == user.items() == merged
+
+
+@for_each_kind
+def a_tab_with_a_merge_leads_whether_it_was_opened_first_or_last(user: User, kind) -> None:
+    user.partition.set("count", "100")
+    device = kind(merge=None)
+    device.sync()
+    device.merge = "words"
+    device.open()
+    device.link.set_up(False)
+    device.call("count")
+    user.partition.set("count", "110")
+
+    device.open(is_viewer=True)
+    device.link.set_up(True)
+    wait_until("the edit is sent", lambda: user.items() != {"count": ["110"]})
+    assert device.sync() == user.items() == {"count": ["111"]}
+
+    device.kill(device.tabs.pop(1))
+    user.partition.insert("count", "1000")
+    assert device.sync() == {"count": ["1000", "111"]}
+    device.open()
+    assert device.sync() == user.items() == {"count": ["1111"]}
+
+
+@for_each_kind
+def a_tab_whose_credentials_fail_stops_no_other(user: User, kind) -> None:
+    faults = {
+        "denied": lambda: user.credentials(prefix="u/another/"),
+        "read-only": lambda: user.credentials(write=False),
+        "signed out": lambda: {},
+    }
+    for fault, credentials in faults.items():
+        # The first process would lead, and the last tab. Both also have the `merge` that the sound one lacks.
+        device = kind()
+        device.call("close")
+        device.open_copy(credentials)
+        device.open(is_viewer=True)
+        device.open(credentials=credentials)
+
+        device.call("set", {fault: "awaited"}, tab=1)
+        assert device.call("sync", WAIT_SECONDS_MAX, tab=1) is True
+        assert user.items()[fault] == ["awaited"]
+        wait_until("it is live", lambda device=device: device.call("status", tab=1)["live"])
+        while device.tabs:
+            device.kill(device.tabs.pop())
+
+
+@for_each_kind
+def a_tab_that_signs_in_again_takes_over_by_itself(user: User, kind) -> None:
+    limits = {"prefix": "u/another/"}
+    device = kind(limits={**limits})
+    device.open(credentials=lambda: user.credentials(**limits))
+    device.call("count")
+    for tab in (1, 0):
+        assert device.call("sync", WAIT_SECONDS_MAX, tab=tab) == "AccessDenied"
+
+    limits.clear()
+    wait_until("the edit is sent", lambda: user.items() == {"count": ["1"]})
+
+
+@in_a_browser
+def the_return_of_the_network_does_not_let_a_signed_out_tab_stop_the_one_in_use(user: User, kind) -> None:
+    device = kind(limits={"prefix": "u/another/"})
+    device.open(credentials=user.credentials)
+    device.sync()
+
+    device.tabs[0].evaluate("dispatchEvent(new Event('online'))")
+    device.call("count")
+    assert device.sync() == user.items() == {"count": ["1"]}
+    assert "AccessDenied" not in device.call("observed")["errors"]

@@ -7,11 +7,11 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from .. import _limits as limits
 from .._errors import InvalidRequest, K2VError
-from .state import Health, State
+from .state import Health, Rank, State
 from .status import SyncError, SyncStatus, summary_of
 from .step import SCHEMA, Step
 
@@ -20,6 +20,11 @@ APPLICATION_ID = int.from_bytes(b"K2Vm")
 
 NO_ROOM = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE)
 """SQLite reports a user's quota and a limit on the size of files as the second."""
+
+
+class SyncResult(NamedTuple):
+    leader_rank: int
+    error: SyncError | None = None
 
 
 class Disk:
@@ -38,7 +43,7 @@ class Disk:
         self._turnstile = threading.Lock()
         self._stepping_thread: int | None = None
         self._unsaved_health: Health | None = None
-        self._unsaved_failure: tuple[int, SyncError] | None = None
+        self._unsaved_failure: tuple[int, int, SyncError] | None = None
         self._refused: dict[str, SyncError] = {}
         self._refused_as_of = 0
         self._data_version = 0
@@ -107,31 +112,33 @@ class Disk:
                 self._unsaved_health = None if health == self.state.health else health
                 self._announce(set())
 
-    def fail_syncs(self, upto: int, error: SyncError) -> None:
+    def fail_syncs(self, upto: int, rank: Rank, error: SyncError) -> None:
         """Makes the calls of `sync` up to this number raise: in all processes, or as `report` does."""
         with suppress(K2VError, sqlite3.Error), self.step() as step:
             step.state.failed = max(upto, step.state.failed)
+            step.state.failed_rank = rank
             step.state.failure = error
 
         with self._condition:
-            self._unsaved_failure = (upto, error) if self.state.failed < upto else None
+            self._unsaved_failure = (upto, rank, error) if self.state.failed < upto else None
             self._condition.notify_all()
 
-    def await_sync(self, ticket: int, timeout: float | None) -> bool | SyncError:
-        """Whether the call of `sync` with this number is answered in time, or why it fails."""
+    def await_sync(self, ticket: int, timeout: float) -> SyncResult | None:
+        """The result of the call of `sync` with this number, if it comes in time."""
 
-        def outcome() -> bool | SyncError:
+        def outcome() -> SyncResult | None:
             if self.is_closed:
                 raise _closed_error()
-            if self.state.answered >= ticket:
-                return True
-            failed, failure = self._unsaved_failure or (self.state.failed, self.state.failure)
-            return failure if failure and failed >= ticket else False
+            state = self.state
+            if state.answered >= ticket:
+                return SyncResult(state.answered_rank)
+            failed, rank, failure = self._unsaved_failure or (state.failed, state.failed_rank, state.failure)
+            return SyncResult(rank, failure) if failed >= ticket else None
 
         with self._condition:
             try:
                 self._add_waiters(1)
-                return self._condition.wait_for(outcome, timeout and min(timeout, threading.TIMEOUT_MAX))
+                return self._condition.wait_for(outcome, min(timeout, threading.TIMEOUT_MAX))
             finally:
                 self._add_waiters(-1)
 

@@ -1,5 +1,6 @@
 """The calls of an application. None of them waits for the network, except `sync` and `remove_receipts`."""
 
+import math
 import os
 import sqlite3
 import sys
@@ -26,7 +27,7 @@ from .receipt import RECEIPTS
 from .receiver import Merge
 from .record import Edit, Record, Values, values_of
 from .sender import PASSING_REFUSALS, UNDELIVERABLE
-from .status import SyncError, SyncStatus, error_of
+from .status import SyncStatus, error_of
 from .step import KeyRange, Step
 from .syncer import OnChange, Syncer
 
@@ -190,14 +191,23 @@ class LocalCopy:
         """
         if threading.current_thread() is self._syncer.thread:
             raise InvalidRequest("`on_change` and `merge` must not call `sync`, which would wait for them")
-        with self._disk.step() as step:
-            step.retry(*PASSING_REFUSALS, UNDELIVERABLE.code)
-            step.state.asked += 1
+        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+        self._syncer.restore_rank()
 
-        outcome = self._disk.await_sync(step.state.asked, timeout)
-        if isinstance(outcome, SyncError):
-            raise error_of(outcome)
-        return outcome
+        while True:
+            with self._disk.step() as step:
+                step.retry(*PASSING_REFUSALS, UNDELIVERABLE.code)
+                step.state.asked += 1
+            result = self._disk.await_sync(step.state.asked, deadline - time.monotonic())
+            if not result:
+                return False
+
+            # This process is taking over from a leader that can do less, so that one's result is not final.
+            if result.leader_rank < self._syncer.rank:
+                continue
+            if result.error:
+                raise error_of(result.error)
+            return True
 
     def close(self) -> None:
         """Calls then raise `InvalidRequest` with the code `Closed`. Unsent edits stay in the file."""

@@ -84,7 +84,9 @@ class Sender:
         self._session.report()
 
         with self._disk.step() as step:
-            step.state.answered = max(step.state.answered, self._receiver.asked)
+            if self._receiver.asked > step.state.answered:
+                step.state.answered = self._receiver.asked
+                step.state.answered_rank = self._session.rank
         if step.state.asked > step.state.answered:
             self._receiver.restart()
 
@@ -139,6 +141,7 @@ class Sender:
         await self._session.signal.until(is_sync_waiting, limits.COPY_BATCH_PAUSE * (0.5 + random.random()))
 
     def _confirmed(self, batch: Batch, stamp: str) -> None:
+        self._session.is_write_denied = False
         with self._ending() as step:
             keys = [write.key for write in batches.confirm(step, batch, stamp)]
         self._turns.forget(keys)
@@ -156,6 +159,9 @@ class Sender:
             writes = batches.abandon(step, batch)
             if refusal.code in REFUSALS_OF_CREDENTIALS and self._renew_credentials():
                 return
+            if refusal.code == "AccessDenied":
+                self._session.is_write_denied = True
+
             if len(writes) > 1 and refusal.code not in REFUSALS_OF_ANY_ITEM:
                 self._planner.split([step.record(write.key) for write in writes])
                 return

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from .. import _limits as limits
 from .._asyncio import AsyncPartition
 from .._calls import backoff, is_transient
-from .._errors import Conflict, K2VError, SlowDown
+from .._errors import Conflict, Denied, K2VError, SlowDown
 from .disk import Disk
 from .planner import Turns
-from .state import Health
+from .state import Health, Rank
 from .status import summary_of
 
 
@@ -68,7 +68,9 @@ class HealthReporter:
 
 
 class Session:
-    def __init__(self, partition: AsyncPartition, disk: Disk, signal: Signal, background: bool) -> None:
+    def __init__(
+        self, partition: AsyncPartition, disk: Disk, signal: Signal, background: bool, best_rank: Rank
+    ) -> None:
         self.partition = partition
         self.disk = disk
         self.signal = signal
@@ -79,8 +81,17 @@ class Session:
         """Whether the copy has caught up, and no watch has failed or begun a listing since."""
         self.is_receiving = False
         """Whether the receiver is catching up, or has changes to apply."""
+        self.is_write_denied = False
+        """Whether a batch was refused for lack of access, and none has been applied since."""
+        self._best_rank = best_rank
         self._background = background
         self._reporter = HealthReporter(disk)
+
+    @property
+    def rank(self) -> Rank:
+        if _is_lack_of_access(self.receiving.last) or _is_lack_of_access(self.sending.last):
+            return Rank.CANNOT_READ
+        return Rank.CANNOT_WRITE if self.is_write_denied else self._best_rank
 
     def report(self) -> None:
         """Brings `status` up to date."""
@@ -102,7 +113,7 @@ class Session:
         failures.last = error
         self.report()
         if not _is_outage(error) and not isinstance(error, SlowDown):
-            self.disk.fail_syncs(asked, summary_of(error))
+            self.disk.fail_syncs(asked, self.rank, summary_of(error))
 
         was_following = self.is_following
 
@@ -112,6 +123,10 @@ class Session:
         await asyncio.sleep(error.retry_after if isinstance(error, SlowDown) else 0)
         pause = backoff(failures.count, limits.COPY_BACKOFF_BASE, limits.COPY_BACKOFF_MAX)
         await self.signal.until(has_new_chance, pause.seconds)
+
+
+def _is_lack_of_access(error: Exception | None) -> bool:
+    return isinstance(error, Denied) or (isinstance(error, K2VError) and error.code == "NoCredentials")
 
 
 def _is_outage(error: Exception) -> bool:

@@ -3,12 +3,22 @@
 import json
 import os
 from dataclasses import dataclass, field
+from enum import IntEnum
 from typing import Self
 
 from .position import Position
 from .receipt import Receipt, new_receipt_key
 from .record import ABSENT
 from .status import SyncError, SyncProgress
+
+
+class Rank(IntEnum):
+    """How much of the leader's work a process can do with its credentials and its `merge`."""
+
+    CANNOT_READ = 0
+    CANNOT_WRITE = 1
+    CANNOT_MERGE = 2
+    FULL = 3
 
 
 @dataclass(frozen=True)
@@ -67,6 +77,8 @@ class State:
     refusal_changes: int = 0
     """Both count up, so that other processes notice a change."""
     health: Health = Health()
+    waiting_rank: int = 0
+    """The highest rank among the processes that have waited for the lead since it was last taken."""
 
     asked: int = 0
     answered: int = 0
@@ -74,6 +86,9 @@ class State:
     failed: int = 0
     failure: SyncError | None = None
     """Those that raise, and what."""
+    answered_rank: int = 0
+    failed_rank: int = 0
+    """The ranks of the leaders that have last answered and failed."""
 
     def encode(self) -> str:
         return json.dumps(self, default=vars)

@@ -1,4 +1,7 @@
-"""A copy's thread. It calls `on_change`, and syncs while that is wanted and no other process does."""
+"""A copy's thread. It calls `on_change`, and syncs while that is wanted and no other process does.
+
+The process that syncs is the leader. It makes way if one of a higher rank waits.
+"""
 
 import asyncio
 import sqlite3
@@ -9,13 +12,14 @@ from typing import TypeAlias
 
 from .. import _limits as limits
 from .._asyncio import AsyncPartition
-from .._errors import K2VError
+from .._errors import Denied, K2VError
+from . import remote
 from .disk import Disk, Leadership
 from .receiver import Merge, Receiver
 from .record import LOG
 from .sender import LASTING_REFUSALS, PASSING_REFUSALS, Sender
 from .session import Session, Signal
-from .state import Health
+from .state import Health, Rank
 
 OnChange: TypeAlias = Callable[[set[str] | None], object]
 
@@ -32,6 +36,9 @@ class Syncer:
         self._background = background
         self._signal = Signal()
         self._is_closed = False
+        self._session: Session | None = None
+        self._best_rank = Rank.FULL if self.has_merge else Rank.CANNOT_MERGE
+        self._rank_while_waiting = self._best_rank
 
         # If no process syncs, what the last one has reported is no longer true.
         self._leadership = Leadership(disk.lock_path)
@@ -46,6 +53,16 @@ class Syncer:
         self.thread = threading.Thread(target=self._main, args=[loop], name=f"copy of {partition.key}", daemon=True)
         self.thread.start()
 
+    @property
+    def rank(self) -> Rank:
+        """It falls only while the process leads, because only then are its credentials used."""
+        session = self._session
+        return session.rank if session else self._rank_while_waiting
+
+    def restore_rank(self) -> None:
+        """Gives the credentials of a process that does not lead a new chance."""
+        self._rank_while_waiting = self._best_rank
+
     def _main(self, loop: asyncio.AbstractEventLoop) -> None:
         with closing(self._leadership), asyncio.Runner(loop_factory=lambda: loop) as runner:
             runner.run(self._serve())
@@ -55,6 +72,7 @@ class Syncer:
             self._retry(PASSING_REFUSALS, limits.COPY_PASSING_PAUSE_MIN, limits.COPY_PASSING_PAUSE_MAX),
             self._retry(LASTING_REFUSALS, limits.COPY_REFUSAL_PAUSE, limits.COPY_REFUSAL_PAUSE),
             self._lead(),
+            self._check_access(),
         ]
         tasks = [asyncio.create_task(each) for each in work]
         while not self._is_closed:
@@ -100,25 +118,62 @@ class Syncer:
     def _is_wanted(self) -> bool:
         return self._background or self._disk.waiters > 0
 
+    def _is_outranked(self) -> bool:
+        return self._disk.state.waiting_rank > self.rank
+
+    async def _check_access(self) -> None:
+        """It asks without leading, so a process whose sign-in has ended interrupts no other."""
+        while True:
+            await asyncio.sleep(limits.COPY_ACCESS_CHECK_PAUSE)
+            is_waiting = self._is_wanted() and not self._session
+            if not is_waiting or self.rank == self._best_rank:
+                continue
+
+            try:
+                await remote.read_receipt(self._partition, self._disk.state.receipt)
+                self.restore_rank()
+            except K2VError as error:
+                if isinstance(error, Denied):
+                    self._partition._caller.credentials.forget()
+
     async def _lead(self) -> None:
         while True:
             await self._signal.until(self._is_wanted)
+            await self._signal.until(lambda: not self._is_outranked(), limits.COPY_HANDOVER_MAX)
             if self._leadership.take():
                 self._disk.notice_other_processes()
                 await self._sync_while_wanted()
                 self._leadership.release()
             else:
+                self._publish_rank()
                 await asyncio.sleep(limits.COPY_POLL_PAUSE)
 
+    def _publish_rank(self) -> None:
+        if self.rank > self._disk.state.waiting_rank:
+            with suppress(K2VError, sqlite3.Error), self._disk.step() as step:
+                step.state.waiting_rank = max(step.state.waiting_rank, self.rank)
+
     async def _sync_while_wanted(self) -> None:
-        """Then it breaks off, as a crash would."""
-        session = Session(self._partition, self._disk, self._signal, self._background)
+        """Then, or when a process of a higher rank waits, it breaks off as a crash would."""
+        # If the file takes no write, no other process would do better, and this one has to report that.
+        may_make_way = False
+        with suppress(K2VError, sqlite3.Error):
+            with self._disk.step() as step:
+                step.state.waiting_rank = 0
+                # This process's credentials may allow what the last leader's did not.
+                step.retry("AccessDenied")
+            may_make_way = True
+
+        session = self._session = Session(self._partition, self._disk, self._signal, self._background, self._best_rank)
         receiver = Receiver(session, self._merge)
         sender = Sender(session, receiver)
         session.report()
 
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(receiver.run()), group.create_task(sender.run())]
-            await self._signal.until(lambda: not self._is_wanted())
+            await self._signal.until(lambda: not self._is_wanted() or (may_make_way and self._is_outranked()))
             for task in tasks:
                 task.cancel()
+
+        self._rank_while_waiting = session.rank
+        self._session = None
