@@ -60,9 +60,9 @@ export type Edit = Value | typeof DELETE
 
 export interface LocalCopyOptions {
   /**
-   * Who is signed in, such as an account's id. The browser keeps one copy for each user, bucket name
-   * and partition, so that its next user is not shown this one's edits, and does not send them. The
-   * partition's credentials must be this user's.
+   * Who is signed in, such as an account's id. The browser keeps one copy for each user, bucket
+   * name and partition, so that its next user is not shown this one's edits, and does not send
+   * them. The partition's credentials must be this user's.
    */
   user: string
   /**
@@ -76,8 +76,9 @@ export interface LocalCopyOptions {
    * If it throws, the error is logged and both values stay, as they do without a `merge`. Then a
    * value wins over a deletion.
    *
-   * Siblings that the copy already holds are merged when it has caught up with the store. Give every
-   * page that edits the same `merge`. A page that only reads needs none.
+   * It is also called for the siblings that the copy already holds, such as those two, once the
+   * copy has caught up with the store. Give every page that edits the same `merge`. A page that
+   * only reads needs none.
    */
   merge?: (base: Content, mine: Content, theirs: Content) => Edit | Promise<Edit>
 }

@@ -5,9 +5,7 @@ from troupe_k2v import Write
 from .browser_stories import in_a_browser
 from .devices import Device
 from .store import WAIT_SECONDS_MAX, User, wait_until
-from .stories import SAMPLE, for_each_kind
-
-SAMPLE += ["a_conflict_keeps_its_base_until_a_tab_can_merge_it"]
+from .stories import for_each_kind
 
 
 def reopen(device: Device, merge: str | None) -> None:
