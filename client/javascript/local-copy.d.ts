@@ -80,7 +80,7 @@ export interface LocalCopyOptions {
    * copy has caught up with the store. Give every page that edits the same `merge`. A page that
    * only reads needs none.
    */
-  merge?: (base: Content, mine: Content, theirs: Content) => Edit | Promise<Edit>
+  merge?: (base: Content, local: Content, remote: Content) => Edit | Promise<Edit>
 }
 
 export interface ChangeEvent extends Event {

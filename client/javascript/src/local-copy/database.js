@@ -164,20 +164,20 @@ export class Database {
 }
 
 /**
- * Leaves out empty fields, and `mine` if it equals `base`. An index skips a row without its field.
+ * Leaves out empty fields, and `local` if it equals `base`. An index skips a row without its field.
  */
 function rowOf(record) {
-  const { mine, ...fields } = record
+  const { local, ...fields } = record
   const isFilled = ([, value]) => value && value.length !== 0
   const row = Object.fromEntries(Object.entries(fields).filter(isFilled))
-  if (!same(mine, record.base)) row.mine = mine
+  if (!same(local, record.base)) row.local = local
   if (record.since) row[record.isLarge ? 'large' : 'small'] = record.since
   if (record.unmerged) row.unmerged = 1
   return row
 }
 
 function recordOf({ small: _small, large: _large, unmerged: _unmerged, ...fields }) {
-  return new Record({ mine: fields.base ?? [], ...fields })
+  return new Record({ local: fields.base ?? [], ...fields })
 }
 
 function resultOf(request) {

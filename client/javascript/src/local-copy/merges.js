@@ -56,8 +56,8 @@ export class Merges {
 }
 
 /** Equal edits are a conflict too: two devices that each add 1 have made two edits. */
-function withoutConflict(base, mine, theirs) {
-  if (same(mine, base)) return theirs
-  const isDeletedByBoth = !mine.length && !theirs.length
-  return same(theirs, base) || isDeletedByBoth ? mine : undefined
+function withoutConflict(base, local, remote) {
+  if (same(local, base)) return remote
+  const isDeletedByBoth = !local.length && !remote.length
+  return same(remote, base) || isDeletedByBoth ? local : undefined
 }

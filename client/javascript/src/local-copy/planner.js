@@ -27,8 +27,8 @@ export class Planner {
 
     this.#isTurnOfSuspects = true
     let bytes = 0
-    return (await step.records(ordinary)).filter(({ mine }) =>
-      (bytes += sizeOf(mine)) <= BATCH_MAX.bytes
+    return (await step.records(ordinary)).filter(({ local }) =>
+      (bytes += sizeOf(local)) <= BATCH_MAX.bytes
     )
   }
 

@@ -55,7 +55,7 @@ export function accountFor(receipt, record, item, lastEdit) {
   const mayBeLeft = left.length >= RECEIPT_MAX.left && record.since > left.at(-1)
   const edits = record.edits.filter((edit) => edit.number <= lastEdit && mayCover(runs, edit))
   for (const edit of edits.reverse()) {
-    const values = edit.values ?? record.mine
+    const values = edit.values ?? record.local
     const isCertain = runs.has(edit.run) && !mayBeLeft && !record.mayLackEditsAfter(edit)
     if (isCertain || same(values, item.values)) return record.rebased(values)
     if (runs.has(edit.run)) break

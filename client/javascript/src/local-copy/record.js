@@ -15,7 +15,7 @@ export const ABSENT = 'absent'
 export class Record {
   key
   /** What the user sees. */
-  mine = []
+  local = []
   /** The one of these that the user has set, until the store confirms it. */
   own = []
   /** When a value that this device writes expires. */
@@ -34,7 +34,7 @@ export class Record {
   isSent = false
   /** Its value in a batch whose outcome nobody knows, because the receipt was removed. */
   maybeSent = []
-  /** Whether `mine` may hold an edit twice. It is not sent until it is set or reverted. */
+  /** Whether `local` may hold an edit twice. It is not sent until it is set or reverted. */
   isInDoubt = false
   /** Whether a tab with a `merge` has made the unsent edit. No other tab decides its conflict. */
   expectsMerge = false
@@ -44,7 +44,7 @@ export class Record {
   /** The edit number at which the item became unsent. */
   since = 0
   /**
-   * The last edit of each run, as `{ run, number, values }`. The newest one's values are `mine`.
+   * The last edit of each run, as `{ run, number, values }`. The newest one's values are `local`.
    */
   edits = []
 
@@ -55,7 +55,7 @@ export class Record {
   /** Whether there is something to write. */
   get differs() {
     const endsExpiry = this.#isSetToLast && this.#baseExpiry(this.own[0]) !== null
-    return !same(this.mine, this.base) || endsExpiry
+    return !same(this.local, this.base) || endsExpiry
   }
 
   get isUnsent() {
@@ -73,14 +73,14 @@ export class Record {
   }
 
   get isLarge() {
-    return sizeOf(this.mine) > LARGE_ITEM_BYTES
+    return sizeOf(this.local) > LARGE_ITEM_BYTES
   }
 
   /** About how much more room the item will take in the store, in characters of base64. */
   get growth() {
     const keySize = Math.floor((utf8(this.key).length * 4) / 3)
     const room = (values) => (values.length ? keySize + sizeOf(values) : 0)
-    return room(this.mine) - room(this.base)
+    return room(this.local) - room(this.base)
   }
 
   with(fields) {
@@ -92,9 +92,9 @@ export class Record {
     return isFromStore ? this.#baseExpiry(value) : this.expires
   }
 
-  /** `mine` without the values that have expired. */
+  /** `local` without the values that have expired. */
   shown(now) {
-    return this.mine.filter((value) => !hasPassed(this.expiryOf(value), now))
+    return this.local.filter((value) => !hasPassed(this.expiryOf(value), now))
   }
 
   mayLackEditsAfter(edit) {
@@ -106,9 +106,9 @@ export class Record {
     // The device's clock may be wrong, so only the store removes the values that it hides.
     const shown = this.shown(now)
     const expired = this.base.filter((value) => hasPassed(this.#baseExpiry(value), now))
-    const hidden = same(shown, this.mine) ? [] : expired
+    const hidden = same(shown, this.local) ? [] : expired
     const record = this.with({
-      mine: union(values, hidden),
+      local: union(values, hidden),
       own: values,
       expires: isUpdate ? latest(shown.map((value) => this.expiryOf(value))) : null,
       isInDoubt: this.isInDoubt && isUpdate,
@@ -125,16 +125,16 @@ export class Record {
     if (this.deferred) return new Record({ key: this.key }).received(this.deferred)
 
     const stored = this.forgotten.length
-      ? { mine: this.forgotten }
-      : { mine: this.base, expires: latest(this.baseExpires) }
+      ? { local: this.forgotten }
+      : { local: this.base, expires: latest(this.baseExpires) }
     return this.with({ ...stored, own: [], isInDoubt: false, edits: this.#editsWith(edit) })
   }
 
   /** The store has lost writes. The item meets it as if for the first time. */
   withoutBase() {
-    const { key, mine, own, expires, isSent, isInDoubt, expectsMerge } = this
+    const { key, local, own, expires, isSent, isInDoubt, expectsMerge } = this
     const forgotten = this.base.length ? this.base : this.forgotten
-    return new Record({ key, mine, own, expires, isSent, isInDoubt, expectsMerge, forgotten })
+    return new Record({ key, local, own, expires, isSent, isInDoubt, expectsMerge, forgotten })
   }
 
   /** The store has had these values from this device, though the record did not know. */
@@ -144,22 +144,22 @@ export class Record {
   }
 
   /**
-   * The store now has this remote item. `merge`, if the tab has one, gets the base, mine and theirs.
+   * The store now has this remote item. `merge`, if the tab has one, gets the three versions.
    * It returns the values to show, or undefined to keep both sides.
    */
   received(item, merge) {
-    const { values: theirs, expires: baseExpires, etag, tokens } = item
-    const known = this.#afterMaybeSent(theirs).#withoutOutlived(theirs)
+    const { values: remote, expires: baseExpires, etag, tokens } = item
+    const known = this.#afterMaybeSent(remote).#withoutOutlived(remote)
     const lacksMerge = this.expectsMerge && !merge
-    if (lacksMerge && known.#conflictsWith(theirs)) return this.with({ deferred: item })
+    if (lacksMerge && known.#conflictsWith(remote)) return this.with({ deferred: item })
 
-    const record = known.#reconciled(theirs, merge)
+    const record = known.#reconciled(remote, merge)
     return new Record({
       key: this.key,
-      mine: record.mine,
+      local: record.local,
       own: record.own,
-      expires: record.#isSetToLast || !theirs.length ? record.expires : latest(baseExpires),
-      base: theirs,
+      expires: record.#isSetToLast || !remote.length ? record.expires : latest(baseExpires),
+      base: remote,
       baseExpires,
       etag,
       tokens,
@@ -171,11 +171,11 @@ export class Record {
 
   /** The value that the next write adds, if any. */
   nextValues() {
-    return [...this.own, ...without(this.mine, this.base)].slice(0, 1)
+    return [...this.own, ...without(this.local, this.base)].slice(0, 1)
   }
 
   /**
-   * The next step from `base` towards `mine`. No step touches a value of the store that is to stay.
+   * The next step from `base` towards `local`. No step touches a value of the store that is to stay.
    * A write replaces all values on an `etag`, the one that a `token` covers, or none.
    */
   nextWrite() {
@@ -183,7 +183,7 @@ export class Record {
     const expires = values.length ? this.expiryOf(values[0]) : null
     const write = { key: this.key, values, expires }
 
-    const dropped = without(this.base, this.mine)
+    const dropped = without(this.base, this.local)
     const kept = without(this.base, [...dropped, ...values])
     if (!kept.length) return { ...write, etag: this.etag }
     return dropped.length ? { ...write, token: this.tokens[this.base.indexOf(dropped[0])] } : write
@@ -219,46 +219,46 @@ export class Record {
     return this.base.length > 1 && !this.isUnsent
   }
 
-  #isChangedTo(theirs) {
-    const { base, mine, forgotten } = this
-    const hasOutlastedLoss = forgotten.length && (same(theirs, forgotten) || same(theirs, mine))
-    return !same(theirs, base) && !hasOutlastedLoss
+  #isChangedTo(remote) {
+    const { base, local, forgotten } = this
+    const hasOutlastedLoss = forgotten.length && (same(remote, forgotten) || same(remote, local))
+    return !same(remote, base) && !hasOutlastedLoss
   }
 
-  #conflictsWith(theirs) {
-    const isDeletedByBoth = !this.mine.length && !theirs.length
-    return this.differs && this.#isChangedTo(theirs) && !isDeletedByBoth
+  #conflictsWith(remote) {
+    const isDeletedByBoth = !this.local.length && !remote.length
+    return this.differs && this.#isChangedTo(remote) && !isDeletedByBoth
   }
 
-  #afterMaybeSent(theirs) {
+  #afterMaybeSent(remote) {
     const { maybeSent } = this
-    if (!maybeSent.length || same(theirs, this.base)) return this
-    return theirs.includes(maybeSent[0]) ? this.rebased(maybeSent) : this.with({ isInDoubt: true })
+    if (!maybeSent.length || same(remote, this.base)) return this
+    return remote.includes(maybeSent[0]) ? this.rebased(maybeSent) : this.with({ isInDoubt: true })
   }
 
   /** A value that was set beside an expiring one is no edit of it, so `merge` gets no base. */
-  #withoutOutlived(theirs) {
+  #withoutOutlived(remote) {
     if (!this.#isSetToLast) return this
-    const beside = theirs.length ? without(this.mine, this.own) : this.mine
-    const gone = without(beside, theirs).filter((value) => this.#baseExpiry(value))
+    const beside = remote.length ? without(this.local, this.own) : this.local
+    const gone = without(beside, remote).filter((value) => this.#baseExpiry(value))
     const base = without(this.base, gone)
-    const mine = without(this.mine, without(gone, this.own))
-    return this.with({ mine, base, baseExpires: base.map((value) => this.#baseExpiry(value)) })
+    const local = without(this.local, without(gone, this.own))
+    return this.with({ local, base, baseExpires: base.map((value) => this.#baseExpiry(value)) })
   }
 
-  /** Decides what the user sees after the store has gone from `base` to `theirs`. */
-  #reconciled(theirs, merge) {
-    if (!this.#isChangedTo(theirs) && !this.#hasOnlySiblings) return this
+  /** Decides what the user sees after the store has gone from `base` to `remote`. */
+  #reconciled(remote, merge) {
+    if (!this.#isChangedTo(remote) && !this.#hasOnlySiblings) return this
 
-    const { base, mine, own } = this
-    const merged = merge?.(base, mine, theirs)
+    const { base, local, own } = this
+    const merged = merge?.(base, local, remote)
     if (merged) {
-      return this.with({ mine: merged, own: own.length ? merged : [], expectsMerge: true })
+      return this.with({ local: merged, own: own.length ? merged : [], expectsMerge: true })
     }
 
-    const dropped = without(base, mine)
-    const added = without(mine, base)
-    return this.with({ mine: union(without(theirs, dropped), added, own) })
+    const dropped = without(base, local)
+    const added = without(local, base)
+    return this.with({ local: union(without(remote, dropped), added, own) })
   }
 
   #baseExpiry(value) {
@@ -268,7 +268,7 @@ export class Record {
   #editsWith(edit) {
     const earlier = this.edits.slice(0, -1)
     const last = this.edits.at(-1)
-    if (last && last.run !== edit.run) earlier.push({ ...last, values: this.mine })
+    if (last && last.run !== edit.run) earlier.push({ ...last, values: this.local })
     return [...earlier.slice(0, ITEM_EDITS_MAX - 1), edit]
   }
 }

@@ -43,7 +43,7 @@ export class Step {
       : record.with({ since: 0, own: [], isInDoubt: false, expectsMerge: false, edits: [] })
     this.state.unsent += isUnsent - old.isUnsent
 
-    const hasNewValues = !same(record.mine, old.mine)
+    const hasNewValues = !same(record.local, old.local)
     const hasNewDetails = record.expires !== old.expires || isUnsent !== old.isUnsent
     if (hasNewValues || hasNewDetails) this.changed.add(key)
     const wasHeldBack = old.isInDoubt || old.deferred
@@ -52,7 +52,7 @@ export class Step {
     else if (record.isInDoubt) this.refuse(key, MAYBE_SENT)
     if (sizeOf(record.base) < sizeOf(old.base)) this.retry(['QuotaExceeded'])
 
-    const isNeeded = isUnsent || record.mine.length || record.forgotten.length
+    const isNeeded = isUnsent || record.local.length || record.forgotten.length
     this.pending.items.set(key, isNeeded ? record : undefined)
     this.#records.set(key, record)
   }

@@ -15,15 +15,15 @@ export let copy
 
 const wordsOf = (item) => [...new Set(item.texts().flatMap((text) => text.split(' ')))].sort()
 
-async function merge(base, mine, theirs) {
-  merges.push([base, mine, theirs].map((side) => side.text() ?? null))
+async function merge(base, local, remote) {
+  merges.push([base, local, remote].map((side) => side.text() ?? null))
   // Long enough for an IndexedDB transaction to end, or as long as a story wants.
   await mergeGate
   await new Promise((resolve) => setTimeout(resolve, mergeSeconds * 1000))
 
-  if (mine.sortKey === 'unmergeable') throw new Error('this merge fails')
-  if (mine.sortKey === 'count') return mine.json(0) + theirs.json(0) - base.json(0)
-  const [old, ours, others] = [base, mine, theirs].map(wordsOf)
+  if (local.sortKey === 'unmergeable') throw new Error('this merge fails')
+  if (local.sortKey === 'count') return local.json(0) + remote.json(0) - base.json(0)
+  const [old, ours, others] = [base, local, remote].map(wordsOf)
   const stays = (word) => !old.includes(word) || (ours.includes(word) && others.includes(word))
   return [...new Set([...ours, ...others])].filter(stays).sort().join(' ') || DELETE
 }

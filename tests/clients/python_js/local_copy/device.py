@@ -38,16 +38,16 @@ class Application:
             self.errors.add(error.code)
         self.changed |= {key for key, _ in self.copy.entries()} if keys is None else keys
 
-    def merge(self, base, mine, theirs):
-        self.merges.append([side.text() for side in (base, mine, theirs)])
+    def merge(self, base, local, remote):
+        self.merges.append([side.text() for side in (base, local, remote)])
         self.merge_gate.wait()
         time.sleep(self.merge_seconds)
 
-        if mine.sort_key == "unmergeable":
+        if local.sort_key == "unmergeable":
             raise ValueError("this merge fails")
-        if mine.sort_key == "count":
-            return mine.json(0) + theirs.json(0) - base.json(0)
-        old, ours, others = map(words_of, (base, mine, theirs))
+        if local.sort_key == "count":
+            return local.json(0) + remote.json(0) - base.json(0)
+        old, ours, others = map(words_of, (base, local, remote))
         return " ".join(sorted((ours & others) | (ours | others) - old)) or DELETE
 
     def holdMerges(self):

@@ -70,7 +70,7 @@ class LocalCopy:
 
         Give each user a separate file: its unsent edits are sent with the credentials of any process that opens it.
 
-        `merge(base, mine, theirs)` decides an item that both sides have changed, even to the same value. A side that is
+        `merge(base, local, remote)` decides an item that both sides have changed, even to the same value. A side that is
         deleted does not exist. Nor does `base` for a new item, for siblings, and after the store has lost writes. If it
         raises, that is logged and both values stay, as they do without a `merge`. Then a value wins over a deletion.
         If the item is edited while `merge` runs, it is called again. Siblings that the copy already holds are merged
@@ -165,8 +165,8 @@ class LocalCopy:
         edits = {_editable(key): values_of(value) for key, value in values.items()}
 
         with self._disk.step() as step:
-            for key, mine in edits.items():
-                self._edit(step, step.record(key), mine, self._expiry_time(), is_update=False)
+            for key, local in edits.items():
+                self._edit(step, step.record(key), local, self._expiry_time(), is_update=False)
 
     def update(self, sort_key: str, change: Callable[[LocalItem], Value | Delete]) -> None:
         """Reads and sets an item in one step, and keeps its expiry. `change` must not use the copy."""
@@ -174,8 +174,8 @@ class LocalCopy:
         with self._disk.step() as step:
             record = step.record(_editable(sort_key))
             now = self._expiry_time()
-            mine = values_of(change(self._item(record, now)))
-            self._edit(step, record, mine, now, is_update=True)
+            local = values_of(change(self._item(record, now)))
+            self._edit(step, record, local, now, is_update=True)
 
     def revert(self, sort_key: str) -> None:
         """Discards an item's unsent edits. If they turn out to have reached the store, they are undone there."""

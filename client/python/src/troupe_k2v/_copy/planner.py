@@ -119,4 +119,4 @@ class Planner:
 
 
 def is_large(record: Record) -> bool:
-    return size_of(record.mine) > limits.COPY_LARGE_ITEM_BYTES
+    return size_of(record.local) > limits.COPY_LARGE_ITEM_BYTES

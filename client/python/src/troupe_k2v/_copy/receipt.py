@@ -69,7 +69,7 @@ class Receipt:
         may_be_left = len(self.left) >= limits.COPY_RECEIPT_LEFT_MAX and record.since > self.left[-1]
         edits = [edit for edit in record.edits if edit.number <= last_edit and self._may_cover(edit)]
         for edit in reversed(edits):
-            values = record.mine if edit.values is None else edit.values
+            values = record.local if edit.values is None else edit.values
             is_certain = edit.run in self.runs and not may_be_left and not record.may_lack_edits_after(edit)
             if is_certain or values == item.values:
                 return record.rebased(values)

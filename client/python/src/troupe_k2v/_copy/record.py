@@ -27,7 +27,7 @@ class Edit(NamedTuple):
     run: str
     number: int
     values: Values | None = None
-    """What it made of the item. For the newest edit that is the record's `mine`."""
+    """What it made of the item. For the newest edit that is the record's `local`."""
 
 
 class ItemWrite(NamedTuple):
@@ -67,7 +67,7 @@ class RemoteItem(NamedTuple):
 @dataclass(frozen=True)
 class Record:
     key: str
-    mine: Values = field(default_factory=list)
+    local: Values = field(default_factory=list)
     """What the user sees."""
     own: Values = field(default_factory=list)
     """The one of these that the user has set, until the store confirms it."""
@@ -89,7 +89,7 @@ class Record:
     maybe_sent: Values = field(default_factory=list)
     """Its value in a batch whose outcome nobody knows, because the receipt was removed."""
     is_in_doubt: bool = False
-    """Whether `mine` may hold an edit twice. It is not sent until the application sets or reverts it."""
+    """Whether `local` may hold an edit twice. It is not sent until the application sets or reverts it."""
     expects_merge: bool = False
     """Whether a process with a `merge` has made the unsent edit. No other process decides its conflict."""
     deferred: RemoteItem | None = None
@@ -103,7 +103,7 @@ class Record:
     def differs(self) -> bool:
         """Whether there is something to write."""
         ends_expiry = bool(self.own) and self.expires is None and self._base_expiry(self.own[0]) is not None
-        return self.mine != self.base or ends_expiry
+        return self.local != self.base or ends_expiry
 
     @property
     def is_unsent(self) -> bool:
@@ -124,14 +124,14 @@ class Record:
     def growth(self) -> int:
         """About how much more room the item will take in the store, in characters of base64."""
         key_size = len(self.key.encode()) * 4 // 3
-        return size_of(self.mine) - size_of(self.base) + key_size * (bool(self.mine) - bool(self.base))
+        return size_of(self.local) - size_of(self.base) + key_size * (bool(self.local) - bool(self.base))
 
     def expiry_of(self, value: str) -> float | None:
         return self._base_expiry(value) if value in self.base and value not in self.own else self.expires
 
     def shown(self, now: float) -> Values:
-        """`mine` without the values that have expired."""
-        return [value for value in self.mine if not has_passed(self.expiry_of(value), now)]
+        """`local` without the values that have expired."""
+        return [value for value in self.local if not has_passed(self.expiry_of(value), now)]
 
     def may_lack_edits_after(self, edit: Edit) -> bool:
         return len(self.edits) >= limits.COPY_ITEM_EDITS_MAX and edit == self.edits[-2]
@@ -141,10 +141,10 @@ class Record:
         # The device's clock may be wrong, so only the store removes the values that it hides.
         shown = self.shown(now)
         expired = [value for value in self.base if has_passed(self._base_expiry(value), now)]
-        hidden = expired if shown != self.mine else []
+        hidden = expired if shown != self.local else []
         record = replace(
             self,
-            mine=sorted({*values, *hidden}),
+            local=sorted({*values, *hidden}),
             own=values,
             expires=latest(map(self.expiry_of, shown)) if is_update else None,
             is_in_doubt=self.is_in_doubt and is_update,
@@ -161,13 +161,13 @@ class Record:
         if self.deferred:
             return Record(self.key).received(self.deferred, None)
 
-        mine = self.forgotten or self.base
+        local = self.forgotten or self.base
         expires = self.expires if self.forgotten else latest(self.base_expires)
-        return replace(self, mine=mine, own=[], expires=expires, is_in_doubt=False, edits=self._edits_with(edit))
+        return replace(self, local=local, own=[], expires=expires, is_in_doubt=False, edits=self._edits_with(edit))
 
     def without_base(self) -> "Record":
         """The store has lost writes. The item meets it as if for the first time."""
-        record = Record(self.key, self.mine, self.own, self.expires, forgotten=self.base or self.forgotten)
+        record = Record(self.key, self.local, self.own, self.expires, forgotten=self.base or self.forgotten)
         return replace(record, is_sent=self.is_sent, is_in_doubt=self.is_in_doubt, expects_merge=self.expects_merge)
 
     def rebased(self, sent: Values) -> Self:
@@ -176,20 +176,20 @@ class Record:
 
     def received(self, item: RemoteItem, merge: MergeValues | None) -> "Record":
         """The store now has this item."""
-        theirs = item.values
-        known = self._after_maybe_sent(theirs)._without_outlived(theirs)
+        remote = item.values
+        known = self._after_maybe_sent(remote)._without_outlived(remote)
         lacks_merge = self.expects_merge and not merge
-        if lacks_merge and known._conflicts_with(theirs):
+        if lacks_merge and known._conflicts_with(remote):
             return replace(self, deferred=item)
 
-        record = known._reconciled(theirs, merge)
+        record = known._reconciled(remote, merge)
         is_set_to_last = bool(record.own) and record.expires is None
         return Record(
             self.key,
-            record.mine,
+            record.local,
             record.own,
-            expires=record.expires if is_set_to_last or not theirs else latest(item.expires),
-            base=theirs,
+            expires=record.expires if is_set_to_last or not remote else latest(item.expires),
+            base=remote,
             base_expires=item.expires,
             etag=item.etag,
             tokens=item.tokens,
@@ -200,14 +200,14 @@ class Record:
 
     def next_values(self) -> Values:
         """The value that the next write adds, if any."""
-        return (self.own or without(self.mine, self.base))[:1]
+        return (self.own or without(self.local, self.base))[:1]
 
     def next_write(self) -> ItemWrite:
-        """The next step from `base` towards `mine`. No step touches a value of the store that is to stay."""
+        """The next step from `base` towards `local`. No step touches a value of the store that is to stay."""
         values = self.next_values()
         write = ItemWrite(self.key, values, self.expiry_of(values[0]) if values else None)
 
-        dropped = without(self.base, self.mine)
+        dropped = without(self.base, self.local)
         kept = without(self.base, dropped + values)
         if not kept:
             return write._replace(etag=self.etag)
@@ -236,44 +236,44 @@ class Record:
         """Whether it shows several values of the store, and no edit."""
         return len(self.base) > 1 and not self.is_unsent
 
-    def _is_changed_to(self, theirs: Values) -> bool:
-        has_outlasted_loss = bool(self.forgotten) and theirs in (self.forgotten, self.mine)
-        return theirs != self.base and not has_outlasted_loss
+    def _is_changed_to(self, remote: Values) -> bool:
+        has_outlasted_loss = bool(self.forgotten) and remote in (self.forgotten, self.local)
+        return remote != self.base and not has_outlasted_loss
 
-    def _conflicts_with(self, theirs: Values) -> bool:
-        is_deleted_by_both = not self.mine and not theirs
-        return self.differs and self._is_changed_to(theirs) and not is_deleted_by_both
+    def _conflicts_with(self, remote: Values) -> bool:
+        is_deleted_by_both = not self.local and not remote
+        return self.differs and self._is_changed_to(remote) and not is_deleted_by_both
 
-    def _after_maybe_sent(self, theirs: Values) -> Self:
-        if not self.maybe_sent or theirs == self.base:
+    def _after_maybe_sent(self, remote: Values) -> Self:
+        if not self.maybe_sent or remote == self.base:
             return self
-        return self.rebased(self.maybe_sent) if self.maybe_sent[0] in theirs else replace(self, is_in_doubt=True)
+        return self.rebased(self.maybe_sent) if self.maybe_sent[0] in remote else replace(self, is_in_doubt=True)
 
-    def _without_outlived(self, theirs: Values) -> Self:
+    def _without_outlived(self, remote: Values) -> Self:
         """A value that was set beside an expiring one is no edit of it, so `merge` must not get that as its base."""
         if not self.own or self.expires is not None:
             return self
-        beside = without(self.mine, self.own) if theirs else self.mine
-        gone = [value for value in without(beside, theirs) if self._base_expiry(value)]
+        beside = without(self.local, self.own) if remote else self.local
+        gone = [value for value in without(beside, remote) if self._base_expiry(value)]
         base = without(self.base, gone)
-        mine = without(self.mine, without(gone, self.own))
-        return replace(self, mine=mine, base=base, base_expires=[*map(self._base_expiry, base)])
+        local = without(self.local, without(gone, self.own))
+        return replace(self, local=local, base=base, base_expires=[*map(self._base_expiry, base)])
 
-    def _reconciled(self, theirs: Values, merge: MergeValues | None) -> Self:
-        """Decides what the user sees after the store has gone from `base` to `theirs`."""
-        if not self._is_changed_to(theirs) and not self._has_only_siblings():
+    def _reconciled(self, remote: Values, merge: MergeValues | None) -> Self:
+        """Decides what the user sees after the store has gone from `base` to `remote`."""
+        if not self._is_changed_to(remote) and not self._has_only_siblings():
             return self
 
         if merge:
             try:
-                mine = merged(self.base, self.mine, theirs, merge)
-                return replace(self, mine=mine, own=mine if self.own else [], expects_merge=True)
+                local = merged(self.base, self.local, remote, merge)
+                return replace(self, local=local, own=local if self.own else [], expects_merge=True)
             except Exception:
                 LOG.exception("`merge` has failed, so both values stay")
 
-        dropped = without(self.base, self.mine)
-        added = without(self.mine, self.base)
-        return replace(self, mine=sorted({*without(theirs, dropped), *added, *self.own}))
+        dropped = without(self.base, self.local)
+        added = without(self.local, self.base)
+        return replace(self, local=sorted({*without(remote, dropped), *added, *self.own}))
 
     def _base_expiry(self, value: str) -> float | None:
         return self.base_expires[self.base.index(value)] if value in self.base else None
@@ -281,12 +281,12 @@ class Record:
     def _edits_with(self, edit: Edit) -> list[Edit]:
         earlier = self.edits[:-1]
         if self.edits and self.edits[-1].run != edit.run:
-            earlier.append(self.edits[-1]._replace(values=self.mine))
+            earlier.append(self.edits[-1]._replace(values=self.local))
         return [*earlier[: limits.COPY_ITEM_EDITS_MAX - 1], edit]
 
 
-def merged(base: Values, mine: Values, theirs: Values, merge: MergeValues) -> Values:
-    old, ours, others = (folded(values, merge) for values in (base, mine, theirs))
+def merged(base: Values, local: Values, remote: Values, merge: MergeValues) -> Values:
+    old, ours, others = (folded(values, merge) for values in (base, local, remote))
     if ours == old:
         return others
     if others == old or not (ours or others):

@@ -98,10 +98,10 @@ class Step:
             new = replace(new, since=0, own=[], is_in_doubt=False, expects_merge=False, edits=[])
         self.state.unsent += is_unsent - was_unsent
 
-        if (new.mine, new.expires, is_unsent) != (old.mine, old.expires, was_unsent):
+        if (new.local, new.expires, is_unsent) != (old.local, old.expires, was_unsent):
             self.changed.add(new.key)
         was_held_back = old.is_in_doubt or old.deferred
-        if was_unsent and (new.mine != old.mine or was_held_back or not is_unsent):
+        if was_unsent and (new.local != old.local or was_held_back or not is_unsent):
             self.forget_refusal(new.key)
         if new.deferred:
             self.refuse(new.key, NEEDS_MERGE)
@@ -110,8 +110,8 @@ class Step:
         if size_of(new.base) < size_of(old.base):
             self.retry("QuotaExceeded")
 
-        if is_unsent or new.mine or new.forgotten:
-            row = [new.key, new.since or None, size_of(new.mine), bool(new.unmerged), _encode(new)]
+        if is_unsent or new.local or new.forgotten:
+            row = [new.key, new.since or None, size_of(new.local), bool(new.unmerged), _encode(new)]
             self._execute("REPLACE INTO items VALUES (?, ?, ?, ?, ?)", row)
         else:
             self._execute("DELETE FROM items WHERE key = ?", [new.key])
@@ -170,16 +170,16 @@ class Step:
 
 
 def _encode(record: Record) -> str:
-    """Leaves out empty fields, and `mine` if it equals `base`."""
-    fields = {name: value for name, value in vars(record).items() if value and name != "mine"}
-    if record.mine != record.base:
-        fields["mine"] = record.mine
+    """Leaves out empty fields, and `local` if it equals `base`."""
+    fields = {name: value for name, value in vars(record).items() if value and name != "local"}
+    if record.local != record.base:
+        fields["local"] = record.local
     return json.dumps(fields)
 
 
 def _decode(text: str) -> Record:
     fields = json.loads(text)
-    fields.setdefault("mine", fields.get("base", []))
+    fields.setdefault("local", fields.get("base", []))
     fields["edits"] = [Edit(*edit) for edit in fields.get("edits", [])]
     if "deferred" in fields:
         fields["deferred"] = RemoteItem(*fields["deferred"])
