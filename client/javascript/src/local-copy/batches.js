@@ -6,7 +6,7 @@ import { rewind } from './position.js'
 import { newReceiptKey, receiptOf } from './receipt.js'
 import { ABSENT, etagOf, without } from './record.js'
 
-/** Makes the unsettled batch, and returns its writes. It is on the disk before it is sent. */
+/** Makes the batch in flight, and returns its writes. It is on the disk before it is sent. */
 export function prepare(step, records) {
   const writes = records.map((record) => record.nextWrite())
   for (const record of records) step.store(record, record.with({ isSent: true, maybeSent: [] }))
@@ -36,18 +36,18 @@ export async function receiptFor(step, batchId, keys, now) {
 /** The batch was applied, as an answer with this stamp has shown. The next watch must carry it. */
 export async function confirm(step, batch, stamp) {
   const { state } = step
-  const isUnsettled = batch.id === state.batch?.id
+  const isInFlight = batch.id === state.batch?.id
   const writes = await remove(step, batch)
 
   for (const [at, record] of (await step.records(keysOf(writes))).entries()) {
     const confirmed = record.confirmed(writes[at])
-    step.store(record, isUnsettled ? confirmed.with({ isSent: false }) : confirmed)
+    step.store(record, isInFlight ? confirmed.with({ isSent: false }) : confirmed)
     step.forgetRefusal(record.key)
   }
   state.position.stamps.push(stamp)
 }
 
-/** Makes the items of the unsettled batch ordinary unsent ones again, and returns its writes. */
+/** Makes the items of the batch in flight ordinary unsent ones again, and returns its writes. */
 export async function abandon(step, batch, { mayBeApplied = false } = {}) {
   const writes = await remove(step, batch)
   for (const [at, record] of (await step.records(keysOf(writes))).entries()) {
@@ -58,10 +58,10 @@ export async function abandon(step, batch, { mayBeApplied = false } = {}) {
 }
 
 /**
- * Ends the unsettled batch by the receipt, as read after the fence. Returns the unapplied writes.
+ * Ends the batch in flight by the receipt, read after cancelling. Returns the unapplied writes.
  * `now` is the nodes' time, by which requests expire. The device's clock may be set at any moment.
  */
-export async function settle(step, batch, receipt, stamp, now) {
+export async function endByReceipt(step, batch, receipt, stamp, now) {
   if (receiptOf(receipt).batch === batch.id) {
     await confirm(step, batch, stamp)
     return []

@@ -1,7 +1,7 @@
 // Stores the changes of one watch, in slices.
 //
-// An event does not tell whether it is from before or after the unsettled batch. So that batch's
-// items are skipped. Once it is settled, the sender sets the cursor back and ends the watch.
+// An event does not tell whether it is from before or after the batch in flight. So that batch's
+// items are skipped. Once its outcome is known, the sender rewinds the cursor and ends the watch.
 
 import { CLOCK_SKEW_MAX_MS } from '../limits.js'
 import { keysOf, noticeRestore } from './batches.js'

@@ -1,7 +1,7 @@
 // A device's own item in the partition. Each batch writes it, on the condition of the one before.
 // It is JSON, padded with spaces:
 //
-//   batch    the id of the batch that wrote it, or '' for a fence
+//   batch    the id of the batch that wrote it, or '' for a cancellation
 //   number   how many batches the device had prepared
 //   time     when it was written, in Unix seconds
 //   runs     the device's latest runs, each as a pair with the number of its last edit

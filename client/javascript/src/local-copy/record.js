@@ -30,7 +30,7 @@ export class Record {
   /** The base from a history that the store has lost. */
   forgotten = []
 
-  /** Whether the item is in the unsettled batch. */
+  /** Whether the item is in the batch in flight. */
   isSent = false
   /** Its value in a batch whose outcome nobody knows, because the receipt was removed. */
   maybeSent = []

@@ -55,7 +55,7 @@ export class Sender {
       await session.until((state) => this.#hasWork(state))
       const { state } = session.disk
       try {
-        if (state.batch) await this.#settle(state.batch)
+        if (state.batch) await this.#learnOutcome(state.batch)
         else if (hasSendable(state)) await this.#send()
         else await this.#finish()
         session.report()
@@ -195,17 +195,23 @@ export class Sender {
   }
 
   /** Learns the outcome of a batch whose answer was not seen. */
-  async #settle(batch) {
+  async #learnOutcome(batch) {
     const { partition, disk, signal } = this.#session
     const hasBrokenOffAlone = this.#hasJustBrokenOff
     this.#hasJustBrokenOff = false
-    await this.#fence()
+    await this.#cancel()
     const { receipt, stamp } = await remote.readReceipt(partition, disk.state.receipt, signal)
 
     await this.#session.write(async (step) => {
       this.#rewind(step)
       if (await batches.noticeRestore(step, receipt, stamp)) return
-      const lost = await batches.settle(step, batch, receipt, stamp, this.#session.caller.now())
+      const lost = await batches.endByReceipt(
+        step,
+        batch,
+        receipt,
+        stamp,
+        this.#session.caller.now(),
+      )
       const records = await step.records(keysOf(lost))
       if (lost.length > 1) this.#planner.split(records)
       else if (hasBrokenOffAlone && records[0]?.isLarge) {
@@ -215,11 +221,11 @@ export class Sender {
   }
 
   /** Overwrites the receipt, so that no late copy of the batch applies, unless that is refused. */
-  async #fence() {
+  async #cancel() {
     const { partition, signal } = this.#session
-    const fence = await this.#session.write((step) => this.#receiptWrite(step, '', []))
+    const cancellation = await this.#session.write((step) => this.#receiptWrite(step, '', []))
     try {
-      await remote.writeBatch(partition, [fence], signal)
+      await remote.writeBatch(partition, [cancellation], signal)
     } catch (error) {
       if (!(error instanceof PreconditionFailed) && !refusalIn(error)) throw error
     }

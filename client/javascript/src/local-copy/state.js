@@ -27,13 +27,13 @@ export function newState(revision) {
     receiptEtag: ABSENT,
     batches: 0,
     /**
-     * The unsettled batch: its `id`, and the `receiptEtag` when it was prepared. It
+     * The batch in flight: its `id`, and the `receiptEtag` when it was prepared. It
      * `hasSkipped` once the receiver has left out an event for its sake.
      */
     batch: undefined,
     /**
-     * Batches that have not been applied, but still can be: the store has refused their fence. Each
-     * is `doubtfulUntil` its last copy has expired, in Unix milliseconds by the nodes' time.
+     * Batches that have not been applied, but still can be: the store has refused to cancel them.
+     * Each is `doubtfulUntil` its last copy has expired, in Unix milliseconds by the nodes' time.
      */
     doubtful: [],
 

@@ -188,7 +188,7 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
             go_back()
         time.sleep(rng.random() * 0.05)
 
-    items = settle(user, devices)
+    items = converge(user, devices)
     count = items.pop("count", ["0"])
     words = {word for values in items.values() for value in values for word in value.split()}
     lost = (game.added if restores else game.added | game.inserted) - game.removed - words
@@ -204,7 +204,7 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
     print(f"{len(game.added)} words, {len(game.removed)} removed, {game.counted} counted; {seen}")
 
 
-def settle(user: User, devices: list[Device]) -> dict[str, list[str]]:
+def converge(user: User, devices: list[Device]) -> dict[str, list[str]]:
     """Ends the faults. After the late requests, one round sends everything, and the next fetches it."""
     for device in devices:
         device.link.odds, device.link.trap = 0, None

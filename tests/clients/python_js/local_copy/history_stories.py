@@ -144,13 +144,13 @@ def an_item_that_arrived_before_the_cursor_was_set_back_outlasts_a_rollback(user
     user.partition.set("theirs", "x")
     wait_until("it arrives during the batch", lambda: "theirs" in device.call("entries"))
 
-    # The device settles its batch before any watch can tell it of the loss.
+    # The device cancels its batch before any watch can tell it of the loss.
     go_offline(device)
     user.store.roll_back()
     device.link.filter_events = lambda _: b""
     device.link.write_fault = lambda _: None
     device.link.set_up(True)
-    wait_until("the fence is stored", lambda: [*user.partition.keys(prefix="~copy/")])
+    wait_until("the cancellation is stored", lambda: [*user.partition.keys(prefix="~copy/")])
     watches = len(device.link.watched)
     wait_until("it watches again", lambda: len(device.link.watched) > watches + 1)
     assert come_back(device) == user.items() == {"count": ["1"], "theirs": ["x"]}

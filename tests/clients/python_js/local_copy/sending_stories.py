@@ -153,7 +153,7 @@ def a_merge_that_is_slower_than_the_typing_of_another_shows_and_gets_its_turn(us
 
 
 @for_each_kind
-def a_device_that_cannot_settle_its_batch_receives_and_reverts(user: User, kind) -> None:
+def a_device_that_cannot_cancel_its_batch_receives_and_reverts(user: User, kind) -> None:
     user.partition.set("filler", "v" * 6000)
     for limits in ({"write": False}, {"stored_bytes": 5000}):
         user.partition.set_many({"milk": "wanted", "tea": "wanted"})
@@ -171,7 +171,7 @@ def a_device_that_cannot_settle_its_batch_receives_and_reverts(user: User, kind)
 
 
 @for_each_kind
-def a_late_batch_that_could_not_be_fenced_counts_once(user: User, kind) -> None:
+def a_late_batch_that_could_not_be_cancelled_counts_once(user: User, kind) -> None:
     device = kind()
     interrupt(device, "late", "count")
     device.limits = {"write": False}

@@ -166,7 +166,7 @@ class Link:
         self.random = random.Random(0)
         self.trap = None
         """The fault of the next write. The link then goes down."""
-        self.releases_after_settling = False
+        self.releases_after_cancelling = False
         """Whether the late requests arrive just before the next batch that has items."""
         self.late: list[tuple] = []
         self.events = b""
@@ -246,7 +246,7 @@ class LinkProxy(proxy.FaultyProxy):
             self.chosen = link.random.choice(Link.RANDOM_FAULTS)
 
         has_items = is_write and self.content.count(b'"sk"') > 1
-        if link.random.random() < link.odds or (link.releases_after_settling and has_items):
+        if link.random.random() < link.odds or (link.releases_after_cancelling and has_items):
             link.release()
         if self.chosen == "late" and "watch" not in self.path:
             with link.lock:

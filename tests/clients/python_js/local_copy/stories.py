@@ -62,7 +62,7 @@ def a_lost_answer_or_a_late_request_and_a_reload_double_nothing(user: User, kind
             wait_until("the batch is applied", lambda: "lose" in user.items())
         device.call("set", {fault: "tea and milk"})
         device.restart()
-        device.link.releases_after_settling = True
+        device.link.releases_after_cancelling = True
         device.link.set_up(True)
         assert device.sync()[fault] == user.items()[fault] == ["tea and milk"]
         assert device.call("observed")["merges"] == []

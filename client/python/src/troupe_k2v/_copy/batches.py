@@ -37,12 +37,12 @@ def receipt_for(step: Step, batch_id: str, keys: Collection[str], now: float) ->
 
 def confirm(step: Step, batch: Batch, stamp: str) -> list[ItemWrite]:
     """The batch was applied, as an answer with this stamp has shown. The next watch must carry that."""
-    is_unsettled = batch == step.state.batch
+    is_in_flight = batch == step.state.batch
     writes = _remove(step, batch)
     for write in writes:
         record = step.record(write.key)
         confirmed = record.confirmed(write)
-        step.store(record, replace(confirmed, is_sent=False) if is_unsettled else confirmed)
+        step.store(record, replace(confirmed, is_sent=False) if is_in_flight else confirmed)
         step.forget_refusal(write.key)
 
     step.state.position.stamps.append(stamp)
@@ -50,7 +50,7 @@ def confirm(step: Step, batch: Batch, stamp: str) -> list[ItemWrite]:
 
 
 def abandon(step: Step, batch: Batch, *, may_be_applied: bool = False) -> list[ItemWrite]:
-    """Makes the items of the unsettled batch ordinary unsent ones again."""
+    """Makes the items of the batch in flight ordinary unsent ones again."""
     writes = _remove(step, batch)
     for write in writes:
         record = step.record(write.key)
@@ -58,8 +58,8 @@ def abandon(step: Step, batch: Batch, *, may_be_applied: bool = False) -> list[I
     return writes
 
 
-def settle(step: Step, batch: Batch, receipt: Item, stamp: str, now: float) -> list[ItemWrite]:
-    """Ends the unsettled batch by the receipt, as read after the fence. Returns the writes that were not applied.
+def end_by_receipt(step: Step, batch: Batch, receipt: Item, stamp: str, now: float) -> list[ItemWrite]:
+    """Ends the batch in flight by the receipt, read after cancelling. Returns the writes that were not applied.
 
     `now` is the nodes' time, by which requests expire. The device's clock may be set at any moment.
     """

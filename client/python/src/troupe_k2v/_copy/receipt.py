@@ -18,7 +18,7 @@ RECEIPTS = "~copy/"
 @dataclass(frozen=True)
 class Receipt:
     batch: str = ""
-    """The id of the batch that wrote it. A fence has none."""
+    """The id of the batch that wrote it. A cancellation has none."""
     number: int = 0
     """How many batches the device had prepared."""
     time: int = 0

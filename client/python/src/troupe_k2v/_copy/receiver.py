@@ -29,8 +29,8 @@ Inbox: TypeAlias = asyncio.Queue[Change | Exception]
 
 
 class Receiver:
-    """An event does not tell whether it is from before or after the unsettled batch. So the receiver skips that batch's
-    items. Once it is settled, the sender sets the cursor back and calls `restart`.
+    """An event does not tell whether it is from before or after the batch in flight. So the receiver skips that batch's
+    items. Once its outcome is known, the sender sets the cursor back and calls `restart`.
     """
 
     def __init__(self, session: Session, merge: Merge | None) -> None:

@@ -85,7 +85,7 @@ class Record:
     """The base from a history that the store has lost."""
 
     is_sent: bool = False
-    """Whether the item is in the unsettled batch."""
+    """Whether the item is in the batch in flight."""
     maybe_sent: Values = field(default_factory=list)
     """Its value in a batch whose outcome nobody knows, because the receipt was removed."""
     is_in_doubt: bool = False

@@ -70,7 +70,7 @@ class Sender:
     async def _work(self) -> None:
         state = self._disk.state
         if state.batch:
-            await self._settle(state.batch)
+            await self._learn_outcome(state.batch)
         elif state.unsent > state.blocked:
             await self._send()
         else:
@@ -186,29 +186,29 @@ class Sender:
             step.refuse(key, refusal)
         self._turns.forget([record.key, *larger])
 
-    async def _settle(self, batch: Batch) -> None:
+    async def _learn_outcome(self, batch: Batch) -> None:
         """Learns the outcome of a batch whose answer was not seen."""
         has_broken_off_alone = self._has_just_broken_off
         self._has_just_broken_off = False
-        await self._fence(batch)
+        await self._cancel(batch)
         receipt, stamp = await remote.read_receipt(self._partition, self._disk.state.receipt)
 
         with self._ending() as step:
             if batches.notice_restore(step, receipt, stamp):
                 return
-            lost = batches.settle(step, batch, receipt, stamp, self._partition._caller.node_time())
+            lost = batches.end_by_receipt(step, batch, receipt, stamp, self._partition._caller.node_time())
             records = [step.record(write.key) for write in lost]
             if has_broken_off_alone and len(lost) == 1 and is_large(records[0]):
                 self._count_broken_upload(step, lost[0])
             elif len(lost) > 1:
                 self._planner.split(records)
 
-    async def _fence(self, batch: Batch) -> None:
+    async def _cancel(self, batch: Batch) -> None:
         """Overwrites the receipt, so that no late copy of the batch applies. If that is refused, it stays doubtful."""
         with self._disk.step(writes=False) as step:
-            fence = batches.receipt_for(step, "", (), self._partition._caller.node_time())
+            cancellation = batches.receipt_for(step, "", (), self._partition._caller.node_time())
         try:
-            await remote.write_batch(self._partition, [_receipt_write(step, batch, fence)])
+            await remote.write_batch(self._partition, [_receipt_write(step, batch, cancellation)])
         except K2VError as error:
             if not isinstance(error, PreconditionFailed) and not _refusal_in(error):
                 raise

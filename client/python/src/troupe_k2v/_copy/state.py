@@ -29,7 +29,7 @@ class Batch:
     receipt_etag: str
     """It applies only while the receipt has this ETag."""
     doubtful_until: float = 0
-    """If it could not be fenced: when its last copy has expired, in Unix seconds by the nodes' time."""
+    """If it could not be cancelled: when its last copy has expired, in Unix seconds by the nodes' time."""
 
 
 @dataclass(frozen=True)
@@ -60,9 +60,9 @@ class State:
     receipt_etag: str = ABSENT
     batches: int = 0
     batch: Batch | None = None
-    """The unsettled batch."""
+    """The batch in flight."""
     doubtful: list[Batch] = field(default_factory=list)
-    """Batches that have not been applied, but still can be: the store has refused their fence."""
+    """Batches that have not been applied, but still can be: the store has refused their cancellation."""
 
     last_edit: int = 0
     runs: dict[str, int] = field(default_factory=dict)
