@@ -35,7 +35,7 @@ export class LocalCopy extends EventTarget {
   /** Changes exactly when the status does. */
   #statusDigest
   /** Names the edits of this object in receipts. */
-  #run = randomName().slice(0, 8)
+  #instance = randomName().slice(0, 8)
   /** A read shows the edits that were called before it, also if they were not awaited. */
   #lastEdit
 
@@ -211,7 +211,7 @@ export class LocalCopy extends EventTarget {
 
     const editing = this.#disk.write(async (step) => {
       for (const record of await step.records(keys)) {
-        step.store(record, change(record, step.nextEdit(this.#run)))
+        step.store(record, change(record, step.nextEdit(this.#instance)))
       }
     })
     this.#lastEdit = editing.catch(() => {})

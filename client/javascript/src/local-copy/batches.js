@@ -28,7 +28,7 @@ export async function receiptFor(step, batchId, keys, now) {
     batch: batchId,
     number: step.state.batches,
     time: Math.floor(now / 1000),
-    runs: [...step.state.runs],
+    instances: [...step.state.instances],
     left: left.map((record) => record.since),
   }
 }

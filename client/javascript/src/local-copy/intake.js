@@ -1,4 +1,4 @@
-// Stores the changes of one watch, in slices.
+// Stores the changes of one watch, in short steps.
 //
 // An event does not tell whether it is from before or after the batch in flight. So that batch's
 // items are skipped. Once its outcome is known, the sender rewinds the cursor and ends the watch.
@@ -6,7 +6,7 @@
 import { CLOCK_SKEW_MAX_MS } from '../limits.js'
 import { keysOf, noticeRestore } from './batches.js'
 import { KeyRange } from './key-range.js'
-import { SLICE_MAX } from './limits.js'
+import { STEP_MAX } from './limits.js'
 import { Merges } from './merges.js'
 import { advance, newPosition, see } from './position.js'
 import { accountFor, receiptOf, RECEIPTS } from './receipt.js'
@@ -50,7 +50,7 @@ export class Intake {
     while (this.#disk.state.forgettingAfter !== undefined) {
       await this.#write(async (step) => {
         const rest = KeyRange.of().after(step.state.forgettingAfter)
-        const records = await step.database.page(rest, SLICE_MAX.items)
+        const records = await step.database.page(rest, STEP_MAX.items)
         for (const record of records) {
           if (record.base.length || record.maybeSent.length || record.deferred) {
             step.store(record, record.withoutBase())
@@ -80,7 +80,7 @@ export class Intake {
     if (upto) range = range.upto(upto)
 
     for (;;) {
-      const keys = keysOf(await this.#disk.database.page(range, SLICE_MAX.items))
+      const keys = keysOf(await this.#disk.database.page(range, STEP_MAX.items))
       if (!keys.length) break
       await this.#receive(deletions(keys.filter(isDeleted)), cursor)
       range = range.after(keys.at(-1))
@@ -111,7 +111,7 @@ export class Intake {
   async #mergeBacklog() {
     const keys = await this.#disk.database.unmergedKeys()
     while (keys.length) {
-      const records = await this.#disk.database.records(keys.splice(0, SLICE_MAX.items))
+      const records = await this.#disk.database.records(keys.splice(0, STEP_MAX.items))
       const items = records.map(({ key, unmerged }) => [key, unmerged])
       await this.#mergeAndStore(new Map(items.filter(([, item]) => item)))
     }

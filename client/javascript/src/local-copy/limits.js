@@ -2,8 +2,8 @@
 
 // --- The disk
 
-/** What one step of a long task handles. A local call waits for one such slice. */
-export const SLICE_MAX = { items: 100, bytes: 1 << 20 }
+/** What one step of a long task handles. A local call waits for one such step. */
+export const STEP_MAX = { items: 100, bytes: 1 << 20 }
 /** Fewer keys are read one by one: trying their range first would cost more than it can save. */
 export const RANGE_READ_KEYS_MIN = 16
 /**
@@ -30,9 +30,9 @@ export const CONNECTIONS_MAX = {
 /** After this long, a copy that is still catching up makes way for those in line. */
 export const CATCH_UP_TURN_MS = 5_000
 /** After this long without a change, a copy closes its own watch and joins the shared stream. */
-export const QUIET_BEFORE_REST_MS = 5_000
-/** How often a resting copy renews its cursor, so that it does not expire. */
-export const REST_MAX_MS = 3_600_000
+export const QUIET_BEFORE_IDLE_MS = 5_000
+/** How often an idle copy renews its cursor, so that it does not expire. */
+export const IDLE_MAX_MS = 3_600_000
 /** The most that a node accepts. Further copies share a second stream. */
 export const WATCH_PARTITIONS_MAX = 64
 /** The pause before a shared stream connects, in which more copies can join it. */
@@ -43,8 +43,8 @@ export const POLL_PAUSE_MS = 2_000
  * If a watch has had no answer for this long, `status` says `offline`. The watch goes on waiting.
  */
 export const SILENCE_UNTIL_OFFLINE_MS = 10_000
-/** The same for the watch of resting copies, on which a node sends a comment every 15 s. */
-export const REST_SILENCE_MAX_MS = 20_000
+/** The same for the watch of idle copies, on which a node sends a comment every 15 s. */
+export const IDLE_SILENCE_MAX_MS = 20_000
 /**
  * A copy is not `live` once it has been catching up, merging or overtaken for this long. A user
  * would notice by then.
@@ -84,12 +84,12 @@ export const TURN = { rounds: 4, shortestMs: 2_000, longestMs: 30_000 }
 // --- Receipts
 
 /** The lengths of a receipt's lists. receipt.js says what a full one means. */
-export const RECEIPT_MAX = { runs: 32, left: 5, wants: 16 }
+export const RECEIPT_MAX = { instances: 32, left: 5, wants: 16 }
 /**
  * A receipt is padded to a multiple of this, so that it seldom needs more room in a full account.
  */
 export const RECEIPT_BLOCK_BYTES = 128
-/** For how many runs an unsent item remembers its value: the first ones, and the last. */
+/** For how many instances an unsent item remembers its value: the first ones, and the last. */
 export const ITEM_EDITS_MAX = 8
 /** No younger receipt is removed. It is far more than `BATCH_LIFE_MS`. */
 export const RECEIPT_UNUSED_MIN_SECONDS = 86_400

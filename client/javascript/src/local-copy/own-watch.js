@@ -1,8 +1,8 @@
-// One connection on which a copy fetches its changes. It reads one slice ahead, and frees the
+// One connection on which a copy fetches its changes. It reads one step ahead, and frees the
 // connection by itself, however long the copy's disk or `merge` take.
 
 import { Condition } from './condition.js'
-import { CATCH_UP_TURN_MS, QUIET_BEFORE_REST_MS, SLICE_MAX } from './limits.js'
+import { CATCH_UP_TURN_MS, QUIET_BEFORE_IDLE_MS, STEP_MAX } from './limits.js'
 import { sizeOf } from './record.js'
 
 export class OwnWatch {
@@ -26,7 +26,7 @@ export class OwnWatch {
   }
 
   /** Arrays of changes. They end when the partition is quiet, or others need the connection. */
-  async *slices(partitionKey, cursor) {
+  async *changes(partitionKey, cursor) {
     this.#signal.throwIfAborted()
     this.#listen(partitionKey, cursor).then(() => this.#close(), (error) => this.#close(error))
 
@@ -45,7 +45,7 @@ export class OwnWatch {
 
   async #listen(partitionKey, cursor) {
     const { signal } = this.#over
-    const hasRoom = () => this.#inbox.length < SLICE_MAX.items && this.#inboxBytes < SLICE_MAX.bytes
+    const hasRoom = () => this.#inbox.length < STEP_MAX.items && this.#inboxBytes < STEP_MAX.bytes
     let turnEnd
 
     for await (const change of this.#network.watch([partitionKey], cursor, signal)) {
@@ -79,7 +79,7 @@ export class OwnWatch {
 
   #closeWhenQuiet() {
     clearTimeout(this.#quietTimer)
-    this.#quietTimer = setTimeout(() => this.#close(), QUIET_BEFORE_REST_MS)
+    this.#quietTimer = setTimeout(() => this.#close(), QUIET_BEFORE_IDLE_MS)
   }
 
   #close(failure) {

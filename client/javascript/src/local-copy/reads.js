@@ -1,17 +1,17 @@
-// Reads of many records. They go slice by slice, so that no edit waits for all of one.
+// Reads of many records. They go page by page, so that no edit waits for all of one.
 //
 // A short read can thus overtake a long one. An application that draws each result would end with
-// the older value, so a read ends by fetching again what has changed since its slice.
+// the older value, so a read ends by fetching again what has changed since it was read.
 
-import { SLICE_MAX } from './limits.js'
+import { STEP_MAX } from './limits.js'
 
 export function readKeys(disk, keys) {
   return disk.notingChanges(async (changed) => {
     const records = []
-    for (let at = 0; at < keys.length; at += SLICE_MAX.items) {
-      const slice = await disk.database.records(keys.slice(at, at + SLICE_MAX.items))
-      for (const { key } of slice) changed.delete(key)
-      records.push(...slice)
+    for (let at = 0; at < keys.length; at += STEP_MAX.items) {
+      const page = await disk.database.records(keys.slice(at, at + STEP_MAX.items))
+      for (const { key } of page) changed.delete(key)
+      records.push(...page)
     }
     return renewed(disk, records, changed)
   })
@@ -24,9 +24,9 @@ export function readRange(disk, range, limit, now) {
   return disk.notingChanges(async (changed) => {
     let records = []
     for (
-      let size = Math.min(limit, SLICE_MAX.items);
+      let size = Math.min(limit, STEP_MAX.items);
       records.length < limit;
-      size = SLICE_MAX.items
+      size = STEP_MAX.items
     ) {
       const page = await disk.database.page(range, size)
       for (const { key } of page) changed.delete(key)

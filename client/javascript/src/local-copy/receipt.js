@@ -1,12 +1,13 @@
 // A device's own item in the partition. Each batch writes it, on the condition of the one before.
 // It is JSON, padded with spaces:
 //
-//   batch    the id of the batch that wrote it, or '' for a cancellation
-//   number   how many batches the device had prepared
-//   time     when it was written, in Unix seconds
-//   runs     the device's latest runs, each as a pair with the number of its last edit
-//   left     the lowest `since` of the items that stayed unsent; if it is full, later ones may have too
-//   wants    optional: the keys that other devices are asked to hold back, for at most `waitMs`
+//   batch      the id of the batch that wrote it, or '' for a cancellation
+//   number     how many batches the device had prepared
+//   time       when it was written, in Unix seconds
+//   instances  the device's latest instances, each as a pair with the number of its last edit
+//   left       the lowest `since` of the items that stayed unsent; if it is full, later ones
+//              may have too
+//   wants      optional: the keys that other devices should hold back, for at most `waitMs`
 
 import { isPair } from '../arguments.js'
 import { jsonBytes, randomName, toBase64 } from '../encoding.js'
@@ -16,7 +17,7 @@ import { same } from './record.js'
 /** Begins the sort keys of receipts. */
 export const RECEIPTS = '~copy/'
 
-const EMPTY = { batch: '', number: 0, time: 0, runs: [], left: [], wants: [], waitMs: 0 }
+const EMPTY = { batch: '', number: 0, time: 0, instances: [], left: [], wants: [], waitMs: 0 }
 
 export function newReceiptKey() {
   return RECEIPTS + randomName()
@@ -25,10 +26,12 @@ export function newReceiptKey() {
 /** Empty if the item is missing or malformed: anyone who may write the partition can change it. */
 export function receiptOf(item) {
   try {
-    const { batch, number, time, runs, left, wants = [], waitMs = 0 } = JSON.parse(item.texts()[0])
-    const hasLists = [runs, left, wants].every(Array.isArray) && runs.every(isPair)
+    const { batch, number, time, instances, left, wants = [], waitMs = 0 } = JSON.parse(
+      item.texts()[0],
+    )
+    const hasLists = [instances, left, wants].every(Array.isArray) && instances.every(isPair)
     const hasNumbers = [number, time, waitMs].every(Number.isFinite)
-    return hasLists && hasNumbers ? { batch, number, time, runs, left, wants, waitMs } : EMPTY
+    return hasLists && hasNumbers ? { batch, number, time, instances, left, wants, waitMs } : EMPTY
   } catch {
     return EMPTY
   }
@@ -51,19 +54,19 @@ export function accountFor(receipt, record, item, lastEdit) {
   const isUnchanged = item.values.length && item.etag === record.etag
   if (isUnchanged || left.includes(record.since) || record.forgotten.length) return record
 
-  const runs = new Map(receipt.runs)
+  const instances = new Map(receipt.instances)
   const mayBeLeft = left.length >= RECEIPT_MAX.left && record.since > left.at(-1)
-  const edits = record.edits.filter((edit) => edit.number <= lastEdit && mayCover(runs, edit))
+  const edits = record.edits.filter((edit) => edit.number <= lastEdit && mayCover(instances, edit))
   for (const edit of edits.reverse()) {
     const values = edit.values ?? record.local
-    const isCertain = runs.has(edit.run) && !mayBeLeft && !record.mayLackEditsAfter(edit)
+    const isCertain = instances.has(edit.instance) && !mayBeLeft && !record.mayLackEditsAfter(edit)
     if (isCertain || same(values, item.values)) return record.rebased(values)
-    if (runs.has(edit.run)) break
+    if (instances.has(edit.instance)) break
   }
   return edits.length ? record.with({ isInDoubt: true }) : record
 }
 
-function mayCover(runs, { run, number }) {
-  if (runs.has(run)) return number <= runs.get(run)
-  return runs.size >= RECEIPT_MAX.runs && number < Math.min(...runs.values())
+function mayCover(instances, { instance, number }) {
+  if (instances.has(instance)) return number <= instances.get(instance)
+  return instances.size >= RECEIPT_MAX.instances && number < Math.min(...instances.values())
 }

@@ -1,12 +1,12 @@
 // Keeps the copy up to date, whatever the sender is doing. Each round catches up on a watch of its
-// own, follows while there are changes, and then rests in the shared stream until there are more.
+// own, follows while there are changes, and then waits in the shared stream until there are more.
 
 import { ENDED_CREDENTIALS } from '../call.js'
 import { Denied, Unavailable } from '../errors.js'
 import { backoff, pause } from '../time.js'
 import * as batches from './batches.js'
 import { Intake } from './intake.js'
-import { BACKOFF_MS, REST_MAX_MS, SHORT_LISTING_ITEMS, SILENCE_UNTIL_OFFLINE_MS } from './limits.js'
+import { BACKOFF_MS, IDLE_MAX_MS, SHORT_LISTING_ITEMS, SILENCE_UNTIL_OFFLINE_MS } from './limits.js'
 import { Network } from './network.js'
 import { OwnWatch } from './own-watch.js'
 import { eventIdOf } from './position.js'
@@ -45,7 +45,7 @@ export class Receiver {
 
       try {
         await this.#follow(signal)
-        if (this.isReady) await this.#rest(signal)
+        if (this.isReady) await this.#idle(signal)
         this.restart()
       } catch (error) {
         if (signal.aborted) continue
@@ -72,7 +72,7 @@ export class Receiver {
     await this.#checkReceipt(signal)
 
     const eventId = eventIdOf(session.disk.state.position)
-    for await (const changes of watch.slices(session.partition.key, eventId)) {
+    for await (const changes of watch.changes(session.partition.key, eventId)) {
       this.#report({ isReceiving: true })
       await this.#reviewDoubtful(signal)
       await this.#intake.apply(changes)
@@ -95,9 +95,9 @@ export class Receiver {
     return session.backOff(session.receiving, error, this.asked)
   }
 
-  async #rest(signal) {
+  async #idle(signal) {
     const { partition, disk } = this.#session
-    schedule(REST_MAX_MS, signal, () => this.restart())
+    schedule(IDLE_MAX_MS, signal, () => this.restart())
     await this.#network.sharedStream.changed(partition.key, eventIdOf(disk.state.position), signal)
   }
 

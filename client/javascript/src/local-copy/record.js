@@ -44,7 +44,8 @@ export class Record {
   /** The edit number at which the item became unsent. */
   since = 0
   /**
-   * The last edit of each run, as `{ run, number, values }`. The newest one's values are `local`.
+   * The last edit of each instance, as `{ instance, number, values }`. The newest one's values
+   * are `local`.
    */
   edits = []
 
@@ -175,7 +176,7 @@ export class Record {
   }
 
   /**
-   * The next step from `base` towards `local`. No step touches a value of the store that is to stay.
+   * The next write from `base` towards `local`. None touches a value of the store that is to stay.
    * A write replaces all values on an `etag`, the one that a `token` covers, or none.
    */
   nextWrite() {
@@ -268,7 +269,7 @@ export class Record {
   #editsWith(edit) {
     const earlier = this.edits.slice(0, -1)
     const last = this.edits.at(-1)
-    if (last && last.run !== edit.run) earlier.push({ ...last, values: this.local })
+    if (last && last.instance !== edit.instance) earlier.push({ ...last, values: this.local })
     return [...earlier.slice(0, ITEM_EDITS_MAX - 1), edit]
   }
 }

@@ -1,4 +1,4 @@
-// One watch for all resting copies of a bucket. It only wakes them: a copy then fetches its changes
+// One watch for all idle copies of a bucket. It only wakes them: a copy then fetches its changes
 // from its own cursor, so that it never takes in a state from before its own last write.
 
 import { isTransient, Unavailable } from '../errors.js'
@@ -6,9 +6,9 @@ import { backoff, pause } from '../time.js'
 import { Condition } from './condition.js'
 import {
   BACKOFF_MS,
+  IDLE_SILENCE_MAX_MS,
   POLL_PAUSE_MS,
   REGROUP_PAUSE_MS,
-  REST_SILENCE_MAX_MS,
   WATCH_PARTITIONS_MAX,
 } from './limits.js'
 
@@ -103,7 +103,7 @@ class Group {
     // If each change ended the watch at once, one on a slow link might never get its answer.
     const isReplaced = () => this.#isOutdated && (watch.hasServed || !this.#waits.size)
     const isOver = () => isReplaced() || watch.failure || !watch.hasSlot
-    const patienceMs = () => watch.heardAt + REST_SILENCE_MAX_MS - performance.now()
+    const patienceMs = () => watch.heardAt + IDLE_SILENCE_MAX_MS - performance.now()
     while (!isOver() && patienceMs() > 0) {
       await this.#condition.until(isOver, undefined, patienceMs())
     }

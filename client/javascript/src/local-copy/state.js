@@ -38,8 +38,8 @@ export function newState(revision) {
     doubtful: [],
 
     lastEdit: 0,
-    /** The latest runs, each with the number of its last edit. A run is the edits of one `open`. */
-    runs: new Map(),
+    /** The latest instances, each with the number of its last edit. Each `open` makes one. */
+    instances: new Map(),
     /** While a copy from a backup catches up: the last receipt of the device that it replaces. */
     predecessor: undefined,
 

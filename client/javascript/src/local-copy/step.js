@@ -57,14 +57,14 @@ export class Step {
     this.#records.set(key, record)
   }
 
-  /** Numbers an edit of this run, which becomes the latest. */
-  nextEdit(run) {
-    const { runs } = this.state
+  /** Numbers an edit of this instance, which becomes the latest. */
+  nextEdit(instance) {
+    const { instances } = this.state
     const number = ++this.state.lastEdit
-    runs.delete(run)
-    runs.set(run, number)
-    if (runs.size > RECEIPT_MAX.runs) runs.delete(runs.keys().next().value)
-    return { run, number }
+    instances.delete(instance)
+    instances.set(instance, number)
+    if (instances.size > RECEIPT_MAX.instances) instances.delete(instances.keys().next().value)
+    return { instance, number }
   }
 
   refuse(key, error) {

@@ -189,25 +189,25 @@ COPY_RECEIPT_BLOCK_BYTES = 128
 COPY_RECEIPT_UNUSED_MIN = 86_400
 """No younger receipt is removed. It is far more than `COPY_BATCH_LIFE`, so no late batch can apply afterwards."""
 
-COPY_RUNS_MAX = 32
-"""The runs that a receipt lists. An edit in an older backup is in doubt, unless the store has its very value."""
+COPY_INSTANCES_MAX = 32
+"""The instances that a receipt lists. An edit in an older backup is in doubt, unless the store has its value."""
 
 COPY_ITEM_EDITS_MAX = 8
-"""For how many runs an unsent item remembers its value: the first ones, and the last."""
+"""For how many instances an unsent item remembers its value: the first ones, and the last."""
 
-COPY_SLICE_ITEMS = 200
-"""The items that one transaction of a long task handles. A local call waits for one such slice."""
+COPY_STEP_ITEMS = 200
+"""The items that one transaction of a long task handles. A local call waits for one such step."""
 
-COPY_SLICE_BYTES = 1 << 20
-"""A slice that is read from the file ends after this many bytes."""
+COPY_STEP_BYTES = 1 << 20
+"""A step that reads from the file ends after this many bytes."""
 
-COPY_SLICE_PAUSE = 0.005
-"""The pause between slices that follow at once, in which another process can take the file."""
+COPY_STEP_PAUSE = 0.005
+"""The pause between steps that follow at once, in which another process can take the file."""
 
 COPY_LISTING_SHORT = 500
 """A listing of at most so many items is not worth the request for its total."""
 
-COPY_QUIET_BEFORE_REST = 5.0
+COPY_QUIET_BEFORE_IDLE = 5.0
 """After this long without a change, a copy closes its own watch and joins that of its bucket."""
 
 COPY_LAG_MAX = 3.0
@@ -216,11 +216,11 @@ COPY_LAG_MAX = 3.0
 COPY_SILENCE_UNTIL_OFFLINE = 10.0
 """If a watch has had no answer for this long, `status` says `offline`. The watch goes on waiting."""
 
-COPY_REST_SILENCE_MAX = 20.0
-"""Resting copies are `offline` if their watch is silent for this long. A node sends a comment every 15 s."""
+COPY_IDLE_SILENCE_MAX = 20.0
+"""Idle copies are `offline` if their watch is silent for this long. A node sends a comment every 15 s."""
 
-COPY_REST_MAX = 3600.0
-"""How often a resting copy renews its cursor, so that it does not expire."""
+COPY_IDLE_MAX = 3600.0
+"""How often an idle copy renews its cursor, so that it does not expire."""
 
 COPY_POLL_PAUSE = 0.25
 """How often a `LocalCopy` looks for what other processes have written to its file."""

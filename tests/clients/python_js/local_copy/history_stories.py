@@ -125,7 +125,7 @@ def an_item_that_was_stored_during_the_merge_of_another_outlasts_a_rollback(user
     device.link.set_up(True)
     wait_until("a merge holds up the copy", lambda: device.call("observed")["merges"])
 
-    # These and their stamp gather in one slice, whose merge never ends.
+    # These and their stamp gather in one step, whose merge never ends.
     entries = [("first", "x"), ("merged", "a"), ("merged", "b")]
     user.store.bucket.write(Write(user.partition.key, *entry) for entry in entries)
     device.call("releaseMerges", 2)

@@ -45,12 +45,12 @@ def the_idle_copies_of_a_python_bucket_share_one_watch(user: User) -> None:
 
 
 @in_this_process
-def a_first_sync_in_python_comes_in_slices_and_shows_its_progress(user: User) -> None:
+def a_first_sync_in_python_comes_in_steps_and_shows_its_progress(user: User) -> None:
     def on_change(keys: set[str]) -> None:
-        slices.append(len(keys))
+        steps.append(len(keys))
         shown.append(copy.status.progress)
 
-    slices = []
+    steps = []
     shown = []
     for thousand in range(2):
         user.partition.set_many({f"{thousand}/{number}": "x" for number in range(1000)})
@@ -58,6 +58,6 @@ def a_first_sync_in_python_comes_in_slices_and_shows_its_progress(user: User) ->
     copy.sync()
     copy.close()
 
-    assert sum(slices) == 2000 and max(slices) <= 200
+    assert sum(steps) == 2000 and max(steps) <= 200
     assert any(progress and progress.received < 2000 == progress.total for progress in shown), shown
     assert copy.status.progress is None

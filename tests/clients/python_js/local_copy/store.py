@@ -94,7 +94,7 @@ class Store(Cluster):
 
     @contextmanager
     def lasting_cursors(self):
-        """Otherwise a cursor expires before its copy rests, and each new shared watch can wake that copy again."""
+        """Otherwise a cursor expires before its copy is idle, and each new shared watch can wake that copy again."""
 
         def restart_with(variables: dict) -> None:
             self.variables = variables

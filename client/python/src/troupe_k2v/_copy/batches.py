@@ -32,7 +32,7 @@ def receipt_for(step: Step, batch_id: str, keys: Collection[str], now: float) ->
     """The receipt of a batch that writes these items."""
     oldest = step.oldest_unsent(len(keys) + limits.COPY_RECEIPT_LEFT_MAX)
     left = [since for key, since in oldest if key not in keys][: limits.COPY_RECEIPT_LEFT_MAX]
-    return Receipt(batch_id, step.state.batches, int(now), step.state.runs, left)
+    return Receipt(batch_id, step.state.batches, int(now), step.state.instances, left)
 
 
 def confirm(step: Step, batch: Batch, stamp: str) -> list[ItemWrite]:

@@ -54,7 +54,7 @@ class LocalCopy:
     def __init__(self, disk: Disk, syncer: Syncer) -> None:
         self._disk = disk
         self._syncer = syncer
-        self._run = os.urandom(4).hex()
+        self._instance = os.urandom(4).hex()
 
     @classmethod
     def open(
@@ -70,8 +70,8 @@ class LocalCopy:
 
         Give each user a separate file: its unsent edits are sent with the credentials of any process that opens it.
 
-        `merge(base, local, remote)` decides an item that both sides have changed, even to the same value. A side that is
-        deleted does not exist. Nor does `base` for a new item, for siblings, and after the store has lost writes. If it
+        `merge(base, local, remote)` decides an item that both sides have changed, even to the same value. A deleted
+        side does not exist. Nor does `base` for a new item, for siblings, and after the store has lost writes. If it
         raises, that is logged and both values stay, as they do without a `merge`. Then a value wins over a deletion.
         If the item is edited while `merge` runs, it is called again. Siblings that the copy already holds are merged
         when it has caught up. Give every process that edits the same `merge`. One that only reads needs none.
@@ -119,9 +119,9 @@ class LocalCopy:
         """The items in this order, also those that do not exist. Other calls may go between the reads of many."""
         keys = [_key(key) for key in arguments.elements("sort_keys", sort_keys)]
         records: list[Record] = []
-        for first in range(0, len(keys), limits.COPY_SLICE_ITEMS):
+        for first in range(0, len(keys), limits.COPY_STEP_ITEMS):
             with self._disk.step(writes=False) as step:
-                records += map(step.record, keys[first : first + limits.COPY_SLICE_ITEMS])
+                records += map(step.record, keys[first : first + limits.COPY_STEP_ITEMS])
         now = self._expiry_time()
         return [self._item(record, now) for record in records]
 
@@ -243,12 +243,12 @@ class LocalCopy:
         step.store(record, record.edited(values, edit, now, is_update=is_update, has_merge=self._syncer.has_merge))
 
     def _next_edit(self, step: Step) -> Edit:
-        runs = step.state.runs
-        runs.pop(self._run, None)
-        runs[self._run] = step.next_edit_number()
-        if len(runs) > limits.COPY_RUNS_MAX:
-            del runs[next(iter(runs))]
-        return Edit(self._run, runs[self._run])
+        instances = step.state.instances
+        instances.pop(self._instance, None)
+        instances[self._instance] = step.next_edit_number()
+        if len(instances) > limits.COPY_INSTANCES_MAX:
+            del instances[next(iter(instances))]
+        return Edit(self._instance, instances[self._instance])
 
     def _expiry_time(self) -> float:
         """Values that expire by this time are hidden. A live copy leaves that to the store."""

@@ -23,8 +23,8 @@ class Receipt:
     """How many batches the device had prepared."""
     time: int = 0
     """When it was written, in Unix seconds."""
-    runs: dict[str, int] = field(default_factory=dict)
-    """The device's latest runs, each with the number of its last edit."""
+    instances: dict[str, int] = field(default_factory=dict)
+    """The device's latest instances, each with the number of its last edit."""
     left: list[int] = field(default_factory=list)
     """The lowest `since` of the items that stayed unsent, ascending."""
     wants: list[str] = field(default_factory=list)
@@ -40,7 +40,7 @@ class Receipt:
                 str(fields["batch"]),
                 int(fields["number"]),
                 int(fields["time"]),
-                {str(run): int(last_edit) for run, last_edit in fields["runs"]},
+                {str(instance): int(last_edit) for instance, last_edit in fields["instances"]},
                 [int(since) for since in fields["left"]],
                 [str(key) for key in fields.get("wants", [])],
                 int(fields.get("waitMs", 0)),
@@ -49,8 +49,14 @@ class Receipt:
             return cls()
 
     def encode(self) -> bytes:
-        runs = list(self.runs.items())
-        fields = {"batch": self.batch, "number": self.number, "time": self.time, "runs": runs, "left": self.left}
+        instances = list(self.instances.items())
+        fields = {
+            "batch": self.batch,
+            "number": self.number,
+            "time": self.time,
+            "instances": instances,
+            "left": self.left,
+        }
         if self.wants:
             fields |= {"wants": self.wants, "waitMs": self.wait_ms}
 
@@ -70,17 +76,17 @@ class Receipt:
         edits = [edit for edit in record.edits if edit.number <= last_edit and self._may_cover(edit)]
         for edit in reversed(edits):
             values = record.local if edit.values is None else edit.values
-            is_certain = edit.run in self.runs and not may_be_left and not record.may_lack_edits_after(edit)
+            is_certain = edit.instance in self.instances and not may_be_left and not record.may_lack_edits_after(edit)
             if is_certain or values == item.values:
                 return record.rebased(values)
-            if edit.run in self.runs:
+            if edit.instance in self.instances:
                 break
         return replace(record, is_in_doubt=True) if edits else record
 
     def _may_cover(self, edit: Edit) -> bool:
-        if edit.run in self.runs:
-            return edit.number <= self.runs[edit.run]
-        return len(self.runs) >= limits.COPY_RUNS_MAX and edit.number < min(self.runs.values())
+        if edit.instance in self.instances:
+            return edit.number <= self.instances[edit.instance]
+        return len(self.instances) >= limits.COPY_INSTANCES_MAX and edit.number < min(self.instances.values())
 
 
 def new_receipt_key() -> str:

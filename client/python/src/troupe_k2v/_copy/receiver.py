@@ -1,4 +1,4 @@
-"""Applies the store's changes to the copy, in slices, whatever the sender is doing."""
+"""Applies the store's changes to the copy, in short steps, whatever the sender is doing."""
 
 import asyncio
 import time
@@ -48,7 +48,7 @@ class Receiver:
         self._attempt: asyncio.Task[None] | None = None
         self._has_asked_total = False
         self._has_merged_backlog = False
-        self._rests_at = 0.0
+        self._idle_at = 0.0
 
     async def run(self) -> None:
         while True:
@@ -71,7 +71,7 @@ class Receiver:
             await self._check_receipt()
             await self._forget_bases()
             await self._follow()
-            await self._rest()
+            await self._idle()
             self.is_ready = False
         except Exception as error:
             self.is_ready = False
@@ -112,17 +112,17 @@ class Receiver:
 
     async def _follow(self) -> None:
         """Returns when the copy has caught up and the partition is quiet, or if another watch is needed."""
-        inbox: Inbox = asyncio.Queue(limits.COPY_SLICE_ITEMS)
+        inbox: Inbox = asyncio.Queue(limits.COPY_STEP_ITEMS)
         listening = asyncio.create_task(self._listen(inbox))
         try:
-            while changes := await self._next_slice(inbox):
+            while changes := await self._next_changes(inbox):
                 self._report(is_receiving=True)
                 if await self._is_doubtful_batch_applied():
                     self.is_ready = False
                     return
                 await self._apply(changes)
                 if not all(isinstance(change, CursorMoved) for change in changes):
-                    self._rests_at = asyncio.get_running_loop().time() + limits.COPY_QUIET_BEFORE_REST
+                    self._idle_at = asyncio.get_running_loop().time() + limits.COPY_QUIET_BEFORE_IDLE
 
                 self._session.receiving.clear()
                 self._report(is_receiving=not self.is_ready)
@@ -139,9 +139,9 @@ class Receiver:
         except Exception as error:
             await inbox.put(error)
 
-    async def _next_slice(self, inbox: Inbox) -> list[Change]:
+    async def _next_changes(self, inbox: Inbox) -> list[Change]:
         try:
-            async with asyncio.timeout_at(self._rests_at if self.is_ready else None):
+            async with asyncio.timeout_at(self._idle_at if self.is_ready else None):
                 first = await inbox.get()
         except TimeoutError:
             return []
@@ -158,10 +158,10 @@ class Receiver:
             changes.append(change)
         return changes
 
-    async def _rest(self) -> None:
+    async def _idle(self) -> None:
         if self.is_ready and (cursor := self._disk.state.position.event_id):
             with suppress(TimeoutError):
-                async with asyncio.timeout(limits.COPY_REST_MAX):
+                async with asyncio.timeout(limits.COPY_IDLE_MAX):
                     await shared_stream.await_change(self._partition, cursor)
 
     async def _is_doubtful_batch_applied(self) -> bool:
@@ -184,13 +184,13 @@ class Receiver:
 
     async def _apply(self, changes: list[Change]) -> None:
         for are_items, group in groupby(changes, lambda change: isinstance(change, ItemChanged | CursorMoved)):
-            run = list(group)
+            adjacent = list(group)
             if are_items:
-                items = {change.item.sort_key: change.item for change in run if isinstance(change, ItemChanged)}
-                await self._receive({**items}, run[-1], is_all=True)
+                items = {change.item.sort_key: change.item for change in adjacent if isinstance(change, ItemChanged)}
+                await self._receive({**items}, adjacent[-1], is_all=True)
                 continue
 
-            for change in run:
+            for change in adjacent:
                 if isinstance(change, Reset):
                     await self._reset(change)
                 elif isinstance(change, Prune):
@@ -217,7 +217,7 @@ class Receiver:
                     if record.base or record.maybe_sent or record.deferred:
                         step.store(record, record.without_base())
                 step.state.forgetting_after = records[-1].key if records else None
-            await asyncio.sleep(limits.COPY_SLICE_PAUSE)
+            await asyncio.sleep(limits.COPY_STEP_PAUSE)
 
     async def _prune(self, prune: Prune) -> None:
         self.is_ready = False
@@ -231,7 +231,7 @@ class Receiver:
             if not page:
                 break
             await self._receive(dict.fromkeys(filter(prune.is_deleted, page)), prune)
-            await asyncio.sleep(limits.COPY_SLICE_PAUSE)
+            await asyncio.sleep(limits.COPY_STEP_PAUSE)
             keys = keys.above(page[-1])
 
         await self._receive(dict.fromkeys(filter(prune.is_deleted, [step.state.receipt])), prune, is_all=True)
@@ -259,11 +259,11 @@ class Receiver:
         with self._disk.step(writes=False) as step:
             keys = step.unmerged_keys()
 
-        for first in range(0, len(keys), limits.COPY_SLICE_ITEMS):
+        for first in range(0, len(keys), limits.COPY_STEP_ITEMS):
             with self._disk.step(writes=False) as step:
-                records = [step.record(key) for key in keys[first : first + limits.COPY_SLICE_ITEMS]]
+                records = [step.record(key) for key in keys[first : first + limits.COPY_STEP_ITEMS]]
             await self._merge_and_store({record.key: record.unmerged for record in records if record.unmerged})
-            await asyncio.sleep(limits.COPY_SLICE_PAUSE)
+            await asyncio.sleep(limits.COPY_STEP_PAUSE)
         self._has_merged_backlog = True
 
     async def _receive(self, items: dict[str, Item | None], last: Change, *, is_all: bool = False) -> None:

@@ -22,9 +22,9 @@ MergeValues: TypeAlias = Callable[[Values, Values, Values], Values]
 
 
 class Edit(NamedTuple):
-    """The last edit of an item in one run. A receipt names edits by these numbers."""
+    """The last edit of an item by one instance. A receipt names edits by these numbers."""
 
-    run: str
+    instance: str
     number: int
     values: Values | None = None
     """What it made of the item. For the newest edit that is the record's `local`."""
@@ -203,7 +203,7 @@ class Record:
         return (self.own or without(self.local, self.base))[:1]
 
     def next_write(self) -> ItemWrite:
-        """The next step from `base` towards `local`. No step touches a value of the store that is to stay."""
+        """The next write from `base` towards `local`. None touches a value of the store that is to stay."""
         values = self.next_values()
         write = ItemWrite(self.key, values, self.expiry_of(values[0]) if values else None)
 
@@ -280,7 +280,7 @@ class Record:
 
     def _edits_with(self, edit: Edit) -> list[Edit]:
         earlier = self.edits[:-1]
-        if self.edits and self.edits[-1].run != edit.run:
+        if self.edits and self.edits[-1].instance != edit.instance:
             earlier.append(self.edits[-1]._replace(values=self.local))
         return [*earlier[: limits.COPY_ITEM_EDITS_MAX - 1], edit]
 

@@ -97,10 +97,10 @@ async def _watch(group: Group, caught_up: list[Group]) -> None:
     waiters = list(group.values())
     cursor = ".".join(waiter.cursor for waiter in waiters)
     outage: K2VError | None = None
-    silence = asyncio.timeout(limits.COPY_REST_SILENCE_MAX)
+    silence = asyncio.timeout(limits.COPY_IDLE_SILENCE_MAX)
 
     def on_bytes() -> None:
-        silence.reschedule(asyncio.get_running_loop().time() + limits.COPY_REST_SILENCE_MAX)
+        silence.reschedule(asyncio.get_running_loop().time() + limits.COPY_IDLE_SILENCE_MAX)
 
     try:
         async with silence, aclosing(remote.watch(waiters[0].partition, list(group), cursor, on_bytes)) as changes:

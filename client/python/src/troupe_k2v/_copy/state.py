@@ -65,8 +65,8 @@ class State:
     """Batches that have not been applied, but still can be: the store has refused their cancellation."""
 
     last_edit: int = 0
-    runs: dict[str, int] = field(default_factory=dict)
-    """The latest runs, each with the number of its last edit. The first edit after each `open` begins one."""
+    instances: dict[str, int] = field(default_factory=dict)
+    """The latest instances, each with the number of its last edit. Each `open` makes one."""
     predecessor: Receipt | None = None
     """If the file is from a backup, and until it has caught up: the last receipt of the device that it replaces."""
 

@@ -73,7 +73,7 @@ class Step:
         row = self._execute("SELECT json FROM items WHERE key = ?", [key]).fetchone()
         return _decode(row[0]) if row else Record(key)
 
-    def page(self, keys: KeyRange, *, reverse: bool = False, limit: int = limits.COPY_SLICE_ITEMS) -> list[Record]:
+    def page(self, keys: KeyRange, *, reverse: bool = False, limit: int = limits.COPY_STEP_ITEMS) -> list[Record]:
         """The first records of a range: no more than one transaction should handle."""
         query = f"""
             SELECT json FROM items WHERE key >= CAST(? AS TEXT) AND key < CAST(? AS TEXT)
@@ -81,11 +81,11 @@ class Step:
         """
         records = []
         size = 0
-        with closing(self._execute(query, [keys.low, keys.high, min(limit, limits.COPY_SLICE_ITEMS)])) as rows:
+        with closing(self._execute(query, [keys.low, keys.high, min(limit, limits.COPY_STEP_ITEMS)])) as rows:
             for (text,) in rows:
                 records.append(_decode(text))
                 size += len(text)
-                if size > limits.COPY_SLICE_BYTES:
+                if size > limits.COPY_STEP_BYTES:
                     break
         return records
 
