@@ -107,6 +107,10 @@ class Session:
         self._reporter.report(health, is_behind=self.is_receiving or bool(self.turns.lost(1)))
         self.signal.notify()
 
+    def make_way(self) -> None:
+        """Withdraws its status and stops its timer, which would overwrite the next leader's."""
+        self._reporter.report(Health(), is_behind=False)
+
     async def back_off(self, failures: Failures, error: Exception, asked: int) -> None:
         """`asked` counts the calls of `sync` from before the attempt. Later ones get an attempt of their own."""
         failures.count += 1

@@ -175,5 +175,7 @@ class Syncer:
             for task in tasks:
                 task.cancel()
 
+        if self._is_outranked():
+            session.make_way()
         self._rank_while_waiting = session.rank
         self._session = None
