@@ -11,7 +11,7 @@ packages() {
     done
     provide_conda helm kubernetes-helm || true
     provide_conda traefik || true
-    provide chromium node-typescript node-keyv || true
+    provide chromium node-typescript node-keyv esbuild node-yjs || true
     provide_python console || true
     provide_python clients/python_js || true
     provide_conda deno || true
@@ -76,6 +76,7 @@ is_installed() { # PACKAGE
         node-typescript) command -v tsc ;;
         node-aws4) node -e 'require("aws4")' ;;
         node-keyv) node -e 'require("keyv")' ;;
+        node-yjs) [ -d /usr/share/nodejs/yjs ] ;;
         *) command -v "$1" ;;
     esac >/dev/null 2>&1
 }

@@ -52,7 +52,6 @@ javascript_client() {
     for page in docs/how-to/clients.md client/javascript/README.md; do
         try_examples "$page" mjs node
     done
-    node --test --test-reporter=dot "$root/examples/notes/merge.test.js"
     suites+=("node --test --test-reporter=dot $tests/*.test.js")
     if provide node-keyv; then
         suites+=("node --test --test-reporter=dot $tests/adapters.js")
@@ -67,8 +66,8 @@ javascript_client() {
     fi
     if provide_conda deno; then
         export DENO_DIR=$scratch/deno DENO_NO_UPDATE_CHECK=1 NO_COLOR=1
-        find "$root"/{client/javascript,examples/notes,tests/clients/python_js} -name node_modules -prune -o -name '*.[jt]s' \
-            -exec deno fmt --check --config "$root/client/javascript/deno.json" {} +
+        find "$root"/{client/javascript,examples/notes,tests/clients/python_js} \( -name node_modules -o -name dist \) -prune \
+            -o -name '*.[jt]s' -exec deno fmt --check --config "$root/client/javascript/deno.json" {} +
         suites+=("deno test --no-check --allow-env --allow-net --allow-read --reporter=dot $tests/*.test.js")
     else
         skip "the JavaScript client in Deno, and its formatting" "micromamba is missing or cannot install it"
@@ -84,21 +83,22 @@ javascript_client() {
     fi
 }
 
-# Part of `clients`. The copy of the example finds the package that is installed in the folder above it.
+# Part of `clients`. The copy of the example finds the client in the folder above it, and Yjs through $NODE_PATH.
 notes_in_processes() {
-    if ! provide caddy; then
-        skip "examples/notes" "apt cannot install Caddy"
+    if ! provide caddy esbuild node-yjs; then
+        skip "examples/notes" "apt cannot install Caddy, esbuild and Yjs"
         return
     fi
     cp -r "$root/examples/notes" example
     rm -rf example/node_modules
+    npm run --silent --prefix example build -- --log-level=warning
     PYTHONPATH=tests/clients/python_js "$python" -m notes processes example
 }
 
 # Part of `containers`, which has loaded the image.
 notes_in_containers() {
-    if ! provide chromium caddy nodejs iproute2 || ! provide_python console; then
-        skip "the compose file of examples/notes" "Chromium, Playwright, Caddy or Node.js cannot be installed here"
+    if ! provide chromium caddy nodejs npm esbuild node-yjs iproute2 || ! provide_python console; then
+        skip "the compose file of examples/notes" "Chromium, Playwright, Caddy, Node.js or Yjs cannot be installed here"
         return
     fi
     PYTHONPATH=$root/tests/clients/python_js "$python" -B -m notes compose "$root/examples/notes"

@@ -1,10 +1,18 @@
-# The backend. Its context is the root of the repository, which has the client.
+# The context is the root of the repository, which has the client.
 ARG NODE_IMAGE=node
-FROM ${NODE_IMAGE}
-WORKDIR /app
-COPY examples/notes/package.json examples/notes/*.js ./
-COPY examples/notes/public public
-COPY client/javascript node_modules/troupe-k2v
+ARG CADDY_IMAGE=caddy
+
+FROM ${NODE_IMAGE} AS packages
+WORKDIR /app/examples/notes
+COPY client/javascript /app/client/javascript
+COPY examples/notes/package.json examples/notes/libraries.js ./
+RUN npm install && npm run build
+
+FROM ${CADDY_IMAGE} AS proxy
+COPY --from=packages /app/examples/notes/dist /srv/dist
+
+FROM packages AS backend
+COPY examples/notes/*.js ./
 # A new volume takes the owner and the mode of the folder that it covers.
 RUN install -d -m 700 -o 10001 -g 10001 /run/notes
 USER 10001:10001

@@ -17,6 +17,13 @@ x-troupe: &troupe
   image: ${NOTES_TROUPE_IMAGE:-troupe}
   pull_policy: never
 
+x-build: &build
+  context: ../..
+  dockerfile: examples/notes/Dockerfile
+  args:
+    NODE_IMAGE: ${NOTES_NODE_IMAGE:-node:22-slim}
+    CADDY_IMAGE: ${NOTES_CADDY_IMAGE:-caddy:2}
+
 services:
   # Makes the backend's access key at the first start.
   setup:
@@ -35,16 +42,15 @@ services:
     environment:
       TROUPE_DEFAULT_BUCKET: notes
       TROUPE_DEFAULT_KEY_FILE: /secrets/default_key
+      TROUPE_ADMIN__PUBLIC_ENDPOINT: http://127.0.0.1:${NOTES_CONSOLE_PORT:-3903}
+    ports: ["127.0.0.1:${NOTES_CONSOLE_PORT:-3903}:3903"]
     volumes: ["troupe:/var/lib/troupe", "secrets:/secrets:ro"]
     restart: unless-stopped
     stop_grace_period: 20s
 
   backend:
     <<: *confined
-    build:
-      context: ../..
-      dockerfile: examples/notes/Dockerfile
-      args: { NODE_IMAGE: "${NOTES_NODE_IMAGE:-node:22-slim}" }
+    build: { <<: *build, target: backend }
     depends_on:
       troupe: { condition: service_healthy }
     command:
@@ -59,9 +65,9 @@ services:
     # As the first process of a container, Node.js would ignore SIGTERM.
     init: true
 
-  # The only service with published ports. Its volume holds the accounts and the certificate.
+  # The only service that other machines reach. Its volume holds the accounts and the certificate.
   proxy:
-    image: ${NOTES_CADDY_IMAGE:-caddy:2}
+    build: { <<: *build, target: proxy }
     depends_on:
       backend: { condition: service_healthy }
     environment:
@@ -70,6 +76,7 @@ services:
     volumes:
       - proxy:/data
       - socket:/run/notes
+      - ./public:/srv/public:ro
       - ./Caddyfile:/etc/caddy/Caddyfile:ro
       - ./account:/usr/local/bin/account:ro
     restart: unless-stopped

@@ -1,25 +1,22 @@
-// The backend's HTTP: the page's files for everybody, and the calls of sharing.js for users whom
-// the proxy has signed in. It listens on a Unix socket, so that nothing but the proxy reaches it.
+// The backend's HTTP: the calls of sharing.js, for users whom the proxy has signed in. It listens
+// on a Unix socket, so that nothing but the proxy reaches it.
 //
 //   node server.js SOCKET
 
 import { rmSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { json } from 'node:stream/consumers'
-import { files } from './files.js'
 import { calls, checkUser, Refusal } from './sharing.js'
 
 const BODY_BYTES_MAX = 1000
 
 async function answer(request, response) {
   const { url, headers } = request
-  const file = files.get(url)
-  if (file) return send(response, 200, file.type, file.content)
   // The proxy has asked for the password on the way here.
   if (url === '/api/sign-in') return response.writeHead(303, { location: '/' }).end()
 
   const call = calls.get(url)
-  if (!call) throw new Refusal(404, 'There is no such page.')
+  if (!call) throw new Refusal(404, 'There is no such call.')
   const user = checkUser(headers['remote-user'])
   // A browser also adds the password to the requests of other sites.
   if (request.method !== 'POST' || headers.origin !== `https://${headers.host}`) {

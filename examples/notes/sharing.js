@@ -3,8 +3,9 @@
 //
 // The partition `access` lies outside all of these prefixes. Its items are:
 //
-//   member/USER/OWNER/TITLE   the user may open the notebook
-//   guest/OWNER/TITLE/USER    the same share, for the owner's list
+//   member/USER/OWNER/TITLE   `member` if the user may open the notebook. A guest is `invited` at
+//                             first, and an owner is `deleting` at last
+//   guest/OWNER/TITLE/USER    the same for a guest, for the owner's list
 //   count/USER                how many notebooks the user owns
 
 import { Bucket, NEVER, PreconditionFailed } from 'troupe-k2v'
@@ -25,7 +26,10 @@ export const calls = new Map([
   ['/api/credentials', credentials],
   ['/api/create', create],
   ['/api/share', share],
+  ['/api/accept', accept],
+  ['/api/leave', leave],
   ['/api/withdraw', withdraw],
+  ['/api/delete', deleteNotebook],
 ])
 
 /** An error that the user is shown, with its HTTP status. */
@@ -40,12 +44,16 @@ async function account(user) {
   if (!(await has(`count/${user}`))) await create(user, { title: 'Notes' })
 
   const notebooks = {}
-  for (const name of await keysAfter(`member/${user}/`)) notebooks[name] = { guests: [] }
-  for (const key of await keysAfter(`guest/${user}/`)) {
-    const [title, guest] = key.split('/')
-    notebooks[`${user}/${title}`]?.guests.push(guest)
+  const invitations = []
+  for (const [name, state] of await statesUnder(`member/${user}/`)) {
+    if (state === 'invited') invitations.push(name)
+    else notebooks[name] = { state, guests: [] }
   }
-  return { user, notebooks }
+  for (const [key, state] of await statesUnder(`guest/${user}/`)) {
+    const [title, guest] = key.split('/')
+    notebooks[`${user}/${title}`]?.guests.push({ guest, state })
+  }
+  return { user, notebooks, invitations }
 }
 
 async function credentials(user, { owner, title }) {
@@ -64,7 +72,7 @@ async function credentials(user, { owner, title }) {
 async function create(user, { title }) {
   try {
     await access.transact([
-      { sortKey: `member/${user}/${nameOf(user, title)}`, set: '', condition: 'absent' },
+      { sortKey: `member/${user}/${nameOf(user, title)}`, set: 'member', condition: 'absent' },
       { sortKey: `count/${user}`, add: 1, max: NOTEBOOKS_MAX },
     ])
   } catch (error) {
@@ -74,15 +82,67 @@ async function create(user, { title }) {
   }
 }
 
+/** Invites a guest, who gets no credentials before accepting. */
 async function share(user, request) {
-  const { notebook, guest } = await checkShare(user, request)
+  const { notebook, guest, ownership } = await checkShare(user, request)
   // A mistyped name must not give the notebook to a future account.
   if (!(await has(`count/${guest}`))) throw new Refusal(404, `${guest} has never signed in.`)
-  await access.setMany({ [`member/${guest}/${notebook}`]: '', [`guest/${notebook}/${guest}`]: '' })
+
+  // Nothing changes if the guest has a share already, or if a deletion has begun since the check.
+  await tryTransact([
+    { sortKey: ownership.sortKey, condition: ownership.etag },
+    { sortKey: `member/${guest}/${notebook}`, set: 'invited', condition: 'absent' },
+    { sortKey: `guest/${notebook}/${guest}`, set: 'invited' },
+  ])
+}
+
+async function accept(user, { owner, title }) {
+  const notebook = nameOf(owner, title)
+  const isAccepted = await tryTransact([
+    { sortKey: `member/${user}/${notebook}`, set: 'member', condition: 'exists' },
+    { sortKey: `guest/${notebook}/${user}`, set: 'member', condition: 'exists' },
+  ])
+  if (!isAccepted) throw new Refusal(403, 'You are not invited to this notebook.')
+}
+
+/** Also declines an invitation. */
+async function leave(user, { owner, title }) {
+  const notebook = nameOf(owner, title)
+  // A stranger must not be able to revoke the members' credentials.
+  if (await has(`guest/${notebook}/${user}`)) await endShare(notebook, user)
 }
 
 async function withdraw(user, request) {
   const { notebook, guest } = await checkShare(user, request)
+  await endShare(notebook, guest)
+}
+
+async function deleteNotebook(user, { title }) {
+  const notebook = nameOf(user, title)
+  const sortKey = `member/${user}/${notebook}`
+  if (!(await tryTransact([{ sortKey, set: 'deleting', condition: 'exists' }]))) return
+  for (const [guest] of await statesUnder(`guest/${notebook}/`)) {
+    await access.transact([
+      { sortKey: `member/${guest}/${notebook}`, delete: true },
+      { sortKey: `guest/${notebook}/${guest}`, delete: true },
+    ])
+  }
+
+  // Nobody gets new credentials by now, so nothing is written behind the deletion.
+  const prefix = `notebooks/${notebook}/`
+  await kv.revoke(prefix)
+  for await (const { partitionKey } of kv.partitions({ prefix })) {
+    await kv.partition(partitionKey).deleteRange({ all: true })
+  }
+
+  // The owner sees the notebook, and can try again, until these steps have succeeded.
+  await tryTransact([
+    { sortKey, delete: true, condition: 'exists' },
+    { sortKey: `count/${user}`, add: -1 },
+  ])
+}
+
+async function endShare(notebook, guest) {
   const membership = `member/${guest}/${notebook}`
   await access.delete(membership)
   // This ends the credentials of all members. Those who remain get new ones.
@@ -113,12 +173,12 @@ async function removeHiddenWrites(prefix) {
 async function checkShare(user, { title, guest }) {
   const notebook = nameOf(user, title)
   if (checkUser(guest) === user) throw new Refusal(400, 'You own this notebook.')
-  await checkMember(user, notebook)
-  return { notebook, guest }
+  return { notebook, guest, ownership: await checkMember(user, notebook) }
 }
 
 async function checkMember(user, notebook) {
-  if (await has(`member/${user}/${notebook}`)) return
+  const membership = await access.get(`member/${user}/${notebook}`)
+  if (membership.exists && membership.text() === 'member') return membership
   throw new Refusal(403, 'This notebook is not shared with you.')
 }
 
@@ -137,8 +197,22 @@ async function has(key) {
   return (await access.get(key)).exists
 }
 
-async function keysAfter(prefix) {
-  const rests = []
-  for await (const key of access.keys({ prefix })) rests.push(key.slice(prefix.length))
-  return rests
+/** Pairs of the rest of a key, and its value. */
+async function statesUnder(prefix) {
+  const states = []
+  for await (const item of access.items({ prefix })) {
+    states.push([item.sortKey.slice(prefix.length), item.text()])
+  }
+  return states
+}
+
+/** Returns false if a condition does not hold. */
+async function tryTransact(operations) {
+  try {
+    await access.transact(operations)
+    return true
+  } catch (error) {
+    if (error instanceof PreconditionFailed) return false
+    throw error
+  }
 }

@@ -1,25 +1,27 @@
-// Shows the notes of a `LocalCopy` as cards. The first line of a note is its title.
+// Shows the notes of a `LocalCopy` as cards. Each item is a Yjs document with a title and a body.
 
 import { partitionOf } from './backend.js'
-import { LocalCopy } from './client/local-copy.js'
-import { merge } from './merge.js'
+import { Field } from './field.js'
+import { LocalCopy, Y } from './libraries.js'
+import { mergeValues, Unreadable } from './sandbox.js'
 
 const HUES = [90, 150, 240, 20, 300]
 
 export class Notebook {
-  element = document.createElement('section')
   /** Why the device could not store the last edit, or read the notes. */
   error
+  #element
   #cards = new Map()
-  /** The cards with keystrokes that are not on the disk yet. */
-  #unsaved = new Set()
+  /** The ids of the notes that wait for `#reconcile`. */
+  #scheduled = new Set()
   #lastTask = Promise.resolve()
   #onChange
 
   static async open(user, name, onChange) {
     const copy = await LocalCopy.open(partitionOf(...name.split('/')), {
       user,
-      merge: (...sides) => merge(...sides.map(textOf)),
+      // A deleted note has no values, so an edit wins over a deletion.
+      merge: (_base, mine, theirs) => mergeValues([...mine.values, ...theirs.values]),
     })
     return new Notebook(copy, onChange)
   }
@@ -27,24 +29,34 @@ export class Notebook {
   constructor(copy, onChange) {
     this.copy = copy
     this.#onChange = onChange
-    copy.addEventListener('change', ({ keys }) => this.#inTurn(() => this.#redraw(keys)))
-    this.#inTurn(async () => {
-      for (const [id, item] of await copy.entries()) this.#draw(id, item)
+    copy.addEventListener('change', ({ keys }) => {
+      if (this.#element) keys.forEach((id) => this.#schedule(id))
+      onChange()
     })
   }
 
   get isSaving() {
-    return this.#unsaved.size > 0
+    return [...this.#cards.values()].some((card) => card.unsavedEdits > 0)
+  }
+
+  /** Returns the element with the cards. They are drawn only from the first call on. */
+  show() {
+    if (this.#element) return this.#element
+    this.#element = document.createElement('section')
+    this.#inTurn(async () => {
+      for (const [id] of await this.copy.entries({ reverse: true })) this.#schedule(id)
+    })
+    return this.#element
   }
 
   addNote() {
     // Ids sort by the time of their creation.
     const card = this.#addCard(`${Date.now()}-${crypto.randomUUID().slice(0, 8)}`)
-    card.title.focus()
+    card.element.querySelector('input').focus()
     this.#save(card)
   }
 
-  /** Reads and edits take turns, so that an old read never undoes a keystroke. */
+  /** Tasks run one at a time, so that an old read never brings back a deleted card. */
   #inTurn(task) {
     const done = this.#lastTask.then(task).catch((error) => (this.error = error))
     this.#lastTask = done
@@ -52,103 +64,134 @@ export class Notebook {
   }
 
   #save(card) {
-    this.#unsaved.add(card)
+    card.unsavedEdits++
+    this.#schedule(card.id)
     this.#onChange()
-    this.#inTurn(async () => {
-      if (!this.#unsaved.has(card)) return
-      const typed = card.text
-      // The copy may hold another device's edit that the card does not show yet.
-      await this.copy.update(card.id, (item) => merge(card.base, typed, textOf(item)) ?? typed)
-      await this.#endDoubt(card.id)
-      card.base = typed
-      this.error = undefined
+  }
 
-      if (card.text === typed) this.#unsaved.delete(card)
-      await this.#redraw([card.id])
+  #schedule(id) {
+    if (this.#scheduled.has(id)) return
+    this.#scheduled.add(id)
+    this.#inTurn(() => {
+      this.#scheduled.delete(id)
+      return this.#reconcile(id)
     })
   }
 
-  /** The copy holds back a note that may have an edit twice. A user who types in it has seen it. */
-  async #endDoubt(id) {
-    const refusal = this.copy.status.refused.find(({ sortKey }) => sortKey === id)
-    if (refusal?.error.code === 'MaybeSent') {
-      await this.copy.set(id, textOf(await this.copy.get(id)))
-    }
-  }
+  /** Gives the card what only its item has, and the item what only its card has. */
+  async #reconcile(id, { discardUnreadable = false } = {}) {
+    const item = await this.copy.get(id)
+    if (!item.exists && !this.#cards.get(id)?.unsavedEdits) return this.#removeCard(id)
 
-  async #delete(card) {
-    await this.copy.delete(card.id)
+    const card = this.#cards.get(id) ?? this.#addCard(id)
+    const edits = card.unsavedEdits
+    const { merged, isDamaged } = await mergeReadable(card.value, item.values)
+    card.show(merged, { isDamaged, isUnsent: item.isUnsent })
+
+    // A faster device may be able to read the rest, so only the user discards it.
+    const shouldWrite = isDamaged ? discardUnreadable : edits > 0
+    if (!shouldWrite) return
+    if (!(await this.#replace(item, merged))) return this.#schedule(id)
+    card.unsavedEdits -= edits
     this.error = undefined
-    this.#unsaved.delete(card)
-    await this.#redraw([card.id])
   }
 
-  async #redraw(ids) {
-    for (const item of await this.copy.getMany(ids)) this.#draw(item.sortKey, item)
+  /** Returns false, and writes nothing, if another tab or device has changed the item meanwhile. */
+  async #replace({ sortKey, values }, value) {
+    const changed = new Error('The item has changed.')
+    try {
+      await this.copy.update(sortKey, (item) => {
+        if (indexedDB.cmp(item.values, values) !== 0) throw changed
+        return value
+      })
+    } catch (error) {
+      if (error === changed) return false
+      throw error
+    }
+
+    // The copy holds back an edit that it may have sent before. Yjs applies none twice.
+    const refusal = this.copy.status.refused.find((refusal) => refusal.sortKey === sortKey)
+    if (refusal?.error.code === 'MaybeSent') await this.copy.set(sortKey, value)
+    return true
   }
 
-  #draw(id, item) {
-    const card = this.#cards.get(id)
-    if (this.#unsaved.has(card)) return
-    if (item.exists) return (card ?? this.#addCard(id)).show(item)
-    card?.element.remove()
-    this.#cards.delete(id)
+  async #delete(id) {
+    await this.copy.delete(id)
+    this.error = undefined
+    this.#removeCard(id)
   }
 
   #addCard(id) {
-    const card = new Card(id)
-    card.element.oninput = () => this.#save(card)
-    card.element.querySelector('button').onclick = () => this.#inTurn(() => this.#delete(card))
+    const card = new Card(id, () => this.#save(card))
+    card.element.addEventListener('compositionend', () => this.#schedule(id))
+    card.element.querySelector('.delete').onclick = () => this.#inTurn(() => this.#delete(id))
+    card.element.querySelector('.damage button').onclick = () => {
+      this.#inTurn(() => this.#reconcile(id, { discardUnreadable: true }))
+    }
     this.#cards.set(id, card)
 
-    let older = this.element.firstElementChild
+    let older = this.#element.firstElementChild
     while (older && older.dataset.id > id) older = older.nextElementSibling
-    this.element.insertBefore(card.element, older)
+    this.#element.insertBefore(card.element, older)
     return card
+  }
+
+  #removeCard(id) {
+    this.#cards.get(id)?.element.remove()
+    this.#cards.delete(id)
   }
 }
 
 class Card {
   element = document.getElementById('note').content.firstElementChild.cloneNode(true)
-  title = this.element.querySelector('input')
-  body = this.element.querySelector('textarea')
-  /** The text before the keystrokes that are not saved yet. */
-  base
+  /** The number of edits that are not on the disk yet. */
+  unsavedEdits = 0
+  #doc = new Y.Doc()
+  #fields
 
-  constructor(id) {
+  constructor(id, onEdit) {
     this.id = id
+    this.#fields = [
+      new Field(this.element.querySelector('input'), this.#doc.getText('title'), onEdit),
+      new Field(this.element.querySelector('textarea'), this.#doc.getText('body'), onEdit),
+    ]
+
     this.element.dataset.id = id
     const sum = [...id].reduce((sum, character) => sum + character.charCodeAt(0), 0)
     this.element.style.setProperty('--hue', HUES[sum % HUES.length])
   }
 
-  get text() {
-    return `${this.title.value}\n${this.body.value}`
+  get value() {
+    return Y.encodeStateAsUpdate(this.#doc)
   }
 
-  show(item) {
-    this.base = textOf(item)
-    const [title, ...lines] = this.base.split('\n')
-    replaceText(this.title, title)
-    replaceText(this.body, lines.join('\n'))
-    this.element.classList.toggle('unsent', item.isUnsent)
+  show(value, { isDamaged, isUnsent }) {
+    this.element.classList.toggle('unsent', isUnsent)
+    // The end of the composition shows the note again.
+    if (this.#fields.some((field) => field.isComposing)) return
+
+    this.element.querySelector('.damage').hidden = !isDamaged
+    for (const field of this.#fields) field.element.readOnly = isDamaged
+
+    const selections = this.#fields.map((field) => field.selection)
+    Y.applyUpdate(this.#doc, value)
+    this.#fields.forEach((field, at) => field.redraw(selections[at]))
   }
 }
 
-/** A guest can store any bytes, and several values. `item.text()` would throw for those. */
-function textOf({ exists, values }) {
-  return exists ? values.map((value) => new TextDecoder().decode(value)).join('\n') : undefined
-}
-
-/** Replaces only the part that differs, so that the caret stays where the user is typing. */
-function replaceText(field, text) {
-  const old = field.value
-  if (old === text) return
-
-  const shorter = Math.min(old.length, text.length)
-  let head = 0
-  while (head < shorter && old[head] === text[head]) head++
-  let tail = 0
-  while (head + tail < shorter && old.at(-1 - tail) === text.at(-1 - tail)) tail++
-  field.setRangeText(text.slice(head, text.length - tail), head, old.length - tail)
+/** Takes the stored values one by one, so that an unreadable one does not hide its siblings. */
+async function mergeReadable(own, stored) {
+  const readable = [own]
+  let merged
+  let isDamaged = false
+  for (const value of stored) {
+    try {
+      merged = await mergeValues([...readable, value])
+      readable.push(value)
+    } catch (error) {
+      if (!(error instanceof Unreadable)) throw error
+      isDamaged = true
+    }
+  }
+  return { merged: merged ?? await mergeValues([own]), isDamaged }
 }

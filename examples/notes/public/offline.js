@@ -1,29 +1,62 @@
 // A service worker that keeps the page's files. It answers without asking the network, which may be
-// silent for minutes. A new release is fetched in the background, and used once all tabs of the old
-// one are closed, so a page never mixes the two. files.js defines `RELEASE`.
+// silent for minutes. Each visit downloads the files for the next one. They are put to use only
+// when a page opens, so that it does not load parts of two releases.
 
-addEventListener('install', (event) => event.waitUntil(keepRelease()))
-addEventListener('activate', (event) => event.waitUntil(dropOlderReleases()))
+/** A reload asks for the newest files, so it waits this long for them. */
+const RELOAD_WAIT_MS = 3_000
+
+addEventListener('install', (event) => event.waitUntil(download().then(() => skipWaiting())))
 
 addEventListener('fetch', (event) => {
-  const { origin, pathname } = new URL(event.request.url)
-  const isKept = origin === location.origin && RELEASE.paths.includes(pathname)
-  if (isKept) event.respondWith(kept(pathname))
+  const { request } = event
+  const { origin, pathname } = new URL(request.url)
+  if (origin !== location.origin || /^\/(api|notes)(\/|$)/.test(pathname)) return
+  event.respondWith(request.mode === 'navigate' ? openPage(event) : kept(request))
 })
 
-async function keepRelease() {
-  const cache = await caches.open(RELEASE.version)
-  await cache.addAll(RELEASE.paths)
-}
-
-async function dropOlderReleases() {
-  // They are listed in the order of their creation, and a newer one may be on its way.
-  for (const version of await caches.keys()) {
-    if (version === RELEASE.version) return
-    await caches.delete(version)
+async function openPage(event) {
+  const downloading = download().catch(console.warn)
+  event.waitUntil(downloading)
+  if (['no-cache', 'reload'].includes(event.request.cache)) {
+    await Promise.race([downloading, new Promise((resolve) => setTimeout(resolve, RELOAD_WAIT_MS))])
   }
+
+  // On a full device, the page opens with the files that it has.
+  await useDownload().catch(console.warn)
+  return kept(event.request)
 }
 
-async function kept(path) {
-  return await caches.match(path, { cacheName: RELEASE.version }) ?? fetch(path)
+async function kept(request) {
+  return await caches.match(request, { cacheName: 'in use', ignoreSearch: true }) ?? fetch(request)
+}
+
+async function download() {
+  const paths = ['/', '/libraries.js', ...await listFiles('/')]
+  const downloaded = await caches.open('downloaded')
+  // This stores all files or none.
+  await downloaded.addAll(paths)
+  await keepOnly(downloaded, paths.map((path) => new URL(path, location).href))
+}
+
+async function useDownload() {
+  const downloaded = await caches.open('downloaded')
+  const inUse = await caches.open('in use')
+  const files = await downloaded.matchAll()
+  await Promise.all(files.map((file) => inUse.put(file.url, file)))
+  await keepOnly(inUse, files.map((file) => file.url))
+}
+
+async function keepOnly(cache, urls) {
+  for (const { url } of await cache.keys()) if (!urls.includes(url)) await cache.delete(url)
+}
+
+async function listFiles(folder) {
+  const request = { headers: { accept: 'application/json' }, cache: 'no-store' }
+  const response = await fetch(`/listing${folder}`, request)
+  const paths = []
+  for (const { name } of await response.json() ?? []) {
+    const path = folder + name.replace(/[%#?]/g, encodeURIComponent)
+    paths.push(...(name.endsWith('/') ? await listFiles(path) : [path]))
+  }
+  return paths
 }

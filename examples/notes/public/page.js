@@ -4,17 +4,17 @@
 import { call, isSignedOut } from './backend.js'
 import { Notebook } from './notebook.js'
 
-/** How soon a page that stays in front shows a notebook that was shared with its user. */
-const REFRESH_MS = 60_000
-/** A first visit has nothing to show without an answer, so it asks again sooner. */
-const RETRY_MS = 3_000
+/** How soon a visible page shows an invitation. */
+const REFRESH_MS = 3_000
 
 const element = (id) => document.getElementById(id)
 let user = localStorage.getItem('user')
-/** By `OWNER/TITLE`, each notebook's `guests`, and whether it `isWithdrawn`. */
+/** By `OWNER/TITLE`, each notebook's `guests` and `state`: that of sharing.js, or `gone`. */
 let known = remembered()
 /** By the same names. All notebooks sync, whichever is shown. */
 const opened = new Map()
+/** The names of the notebooks that the user may accept. They have no copy until then. */
+let invitations = []
 let refreshes = 0
 
 function remembered() {
@@ -28,7 +28,12 @@ function remember() {
 
 function selected() {
   const name = new URLSearchParams(location.hash.slice(1)).get('notebook')
-  return Object.hasOwn(known, name) ? name : `${user}/Notes`
+  return [name, `${user}/Notes`, ...Object.keys(known)].find((name) => Object.hasOwn(known, name))
+}
+
+function partsOf(name) {
+  const [owner, title] = name.split('/')
+  return { owner, title }
 }
 
 function select(notebook) {
@@ -39,7 +44,6 @@ function select(notebook) {
 async function refresh() {
   const number = ++refreshes
   const account = await call('account').catch(() => undefined)
-  if (!account && !user && !isSignedOut) setTimeout(refresh, RETRY_MS)
   if (!account || number !== refreshes) return showStatus()
   if (user && user !== account.user) {
     localStorage.setItem('user', account.user)
@@ -48,16 +52,28 @@ async function refresh() {
 
   // A notebook that is gone from the list may hold unsent edits, so only the user removes it.
   user = account.user
-  const before = JSON.stringify(known)
+  const before = JSON.stringify([known, invitations])
   known = remembered()
-  for (const name in known) known[name] = { guests: [], isWithdrawn: true }
+  for (const name in known) known[name] = { state: 'gone', guests: [] }
   Object.assign(known, account.notebooks)
-  if (JSON.stringify(known) !== before) openAll()
+  invitations = account.invitations
+  if (JSON.stringify([known, invitations]) !== before) openAll()
   remember()
+
+  // A copy that was denied pauses between its attempts, also once its share is back.
+  for (const [name, notebook] of opened) {
+    const isDenied = notebook?.copy.status.error?.code === 'NotShared'
+    if (isDenied && known[name]?.state === 'member') notebook.copy.sync().catch(() => {})
+  }
+}
+
+async function keepRefreshing() {
+  if (!document.hidden) await refresh().catch(complain)
+  setTimeout(keepRefreshing, REFRESH_MS)
 }
 
 function openAll() {
-  // Another tab has removed these, which has closed their copies.
+  // This tab or another has removed these, which has closed their copies.
   for (const name of opened.keys()) if (!known[name]) opened.delete(name)
   for (const name in known) if (!opened.has(name)) open(name).catch(complain)
   showNotebooks()
@@ -69,42 +85,57 @@ async function open(name) {
   const notebook = await Notebook.open(user, name, showStatus)
   opened.set(name, notebook)
   showNotebooks()
-
-  // A denial may mean that the share was withdrawn.
-  let wasDenied = false
-  notebook.copy.addEventListener('change', () => {
-    const isDenied = notebook.copy.status.error?.name === 'Denied'
-    if (isDenied !== wasDenied) refresh()
-    wasDenied = isDenied
-  })
 }
 
 function showNotebooks() {
   const name = selected()
   const notebook = opened.get(name)
-  const { guests = [], isWithdrawn = false } = known[name] ?? {}
+  const { state, guests = [] } = known[name] ?? {}
+  const isOwn = name?.startsWith(`${user}/`)
 
   element('user').textContent = user ?? ''
   element('notebooks').replaceChildren(...Object.keys(known).sort().map(option))
   element('notebooks').value = name
   element('guests').replaceChildren(...guests.map(guestButton))
-  element('share').hidden = !name.startsWith(`${user}/`) || isWithdrawn
-  element('new').hidden = !notebook || isWithdrawn
-  element('remove').hidden = !notebook || !isWithdrawn
+  element('invitations').replaceChildren(...invitations.map(invitationRow))
+
+  element('share').hidden = !isOwn || state !== 'member'
+  element('leave').hidden = isOwn || state !== 'member'
+  element('delete').hidden = !isOwn || state === 'gone'
+  element('new').hidden = !notebook || state !== 'member'
+  element('remove').hidden = !notebook || state !== 'gone'
+
   // Attaching the cards again would take the focus from them.
-  if (!notebook?.element.isConnected) element('notes').replaceChildren(notebook?.element ?? '')
+  const cards = notebook?.show()
+  if (!cards?.isConnected) element('notes').replaceChildren(cards ?? '')
   showStatus()
 }
 
 function option(name) {
-  const [owner, title] = name.split('/')
+  const { owner, title } = partsOf(name)
   return new Option(owner === user ? title : `${title} (${owner})`, name)
 }
 
-function guestButton(guest) {
+function guestButton({ guest, state }) {
+  const label = state === 'invited' ? `Cancel ${guest}'s invitation` : `Stop sharing with ${guest}`
+  return button(label, () => change('withdraw', selected(), guest))
+}
+
+function invitationRow(name) {
+  const { owner, title } = partsOf(name)
+  const text = document.createElement('span')
+  text.textContent = `${owner} invites you to “${title}”`
+
+  const row = document.createElement('li')
+  const accept = button('Accept', () => change('accept', name).then(() => select(name)))
+  row.append(text, accept, button('Decline', () => change('leave', name)))
+  return row
+}
+
+function button(label, work) {
   const button = document.createElement('button')
-  button.textContent = `Stop sharing with ${guest}`
-  button.onclick = action(() => changeShare('withdraw', guest))
+  button.textContent = label
+  button.onclick = action(work)
   return button
 }
 
@@ -123,13 +154,18 @@ function showStatus() {
 function statusText(notebook) {
   if (notebook?.error) return `Not saved: ${notebook.error.message}`
   if (isSignedOut) return 'Not signed in'
+  if (user && !selected()) return 'Add a notebook to begin'
   if (!notebook) return 'Connecting'
-  if (known[selected()].isWithdrawn) return 'No longer shared with you: edits stay on this device'
+
+  const { state } = known[selected()]
+  const why = partsOf(selected()).owner === user ? 'Deleted' : 'No longer shared with you'
+  if (state === 'gone') return `${why}: edits stay on this device`
+  if (state === 'deleting') return 'Being deleted: if this lasts, delete it again'
 
   const { live, offline, unsent, error } = notebook.copy.status
   if (error?.code === 'SlowDown') return 'Slowed down: your edits will be sent shortly'
   if (error?.code === 'QuotaExceeded') return 'This notebook is full: shorten or delete a note'
-  if (error?.code === 'MaybeSent') return 'A note may have an edit twice: edit it to send it'
+  if (error?.code === 'MaybeSent') return 'A note is held back: edit it to send it'
   if (offline && unsent) return `Offline, ${unsent} ${unsent === 1 ? 'note' : 'notes'} to send`
   if (offline) return 'Offline'
   if (error) return `Not sent: ${error.message}`
@@ -150,10 +186,22 @@ function action(work) {
   }
 }
 
-async function changeShare(change, guest) {
-  const [, title] = selected().split('/')
-  await call(change, { title, guest })
+async function change(verb, name, guest) {
+  await call(verb, { ...partsOf(name), guest })
   await refresh()
+}
+
+function mayDiscard(name) {
+  const notebook = opened.get(name)
+  const hasEdits = notebook.isSaving || notebook.copy.status.unsent > 0
+  return !hasEdits || confirm('Some edits exist only on this device. Discard them?')
+}
+
+async function removeFromDevice(name) {
+  await opened.get(name).copy.erase({ discardUnsent: true })
+  delete known[name]
+  remember()
+  openAll()
 }
 
 element('new').onclick = () => opened.get(selected()).addNote()
@@ -168,32 +216,41 @@ element('create').onsubmit = action(async (form) => {
 })
 
 element('share').onsubmit = action(async (form) => {
-  await changeShare('share', form.elements.guest.value.trim())
+  await change('share', selected(), form.elements.guest.value.trim())
   form.reset()
 })
 
-element('remove').onclick = action(async () => {
+element('leave').onclick = action(async () => {
   const name = selected()
-  const { copy } = opened.get(name)
-  const discardUnsent = copy.status.unsent > 0
-  if (discardUnsent && !confirm('Some edits exist only on this device. Discard them?')) return
+  const { owner, title } = partsOf(name)
+  if (!confirm(`Leave “${title}”? Only ${owner} can invite you again.`) || !mayDiscard(name)) return
+  await change('leave', name)
+  await removeFromDevice(name)
+})
 
-  await copy.erase({ discardUnsent })
-  opened.delete(name)
-  delete known[name]
-  remember()
-  showNotebooks()
+element('delete').onclick = action(async () => {
+  const name = selected()
+  if (!confirm(`Delete “${partsOf(name).title}” and all its notes? This cannot be undone.`)) return
+  await change('delete', name)
+  await removeFromDevice(name)
+})
+
+element('remove').onclick = action(async () => {
+  if (mayDiscard(selected())) await removeFromDevice(selected())
 })
 
 addEventListener('beforeunload', (event) => {
   if ([...opened.values()].some((notebook) => notebook?.isSaving)) event.preventDefault()
 })
+addEventListener('storage', () => {
+  known = remembered()
+  openAll()
+})
 addEventListener('hashchange', showNotebooks)
 addEventListener('focus', refresh)
 addEventListener('online', refresh)
-setInterval(refresh, REFRESH_MS)
 
 // A browser refuses the worker if it does not trust the certificate. The rest works without it.
 navigator.serviceWorker?.register('offline.js').catch(console.warn)
 openAll()
-refresh()
+keepRefreshing()

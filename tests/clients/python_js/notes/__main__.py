@@ -1,8 +1,8 @@
 """Uses examples/notes in Chromium, behind Caddy.
 
-    python -m notes processes FOLDER [SCREENSHOTS]    the example with its package installed; the environment is that of
-                                                      `troupe dev`, and `troupe`, `node` and `caddy` are on the path
-    python -m notes compose FOLDER [SCREENSHOTS]      the example within the repository; needs the image `troupe`
+python -m notes processes FOLDER [SCREENSHOTS]    a copy of the example, after its build; the environment is that of
+                                                  `troupe dev`, and `troupe`, `node` and `caddy` are on the path
+python -m notes compose FOLDER [SCREENSHOTS]      the example within the repository; needs the image `troupe`
 """
 
 import shutil
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from . import attacks, stories
+from . import attacks, stories, typists
 from .sites import Compose, Processes
 
 
@@ -29,7 +29,8 @@ def main(kind: str, folder: str, screenshots: str | None = None) -> None:
         ann = devices.open("ann", viewport={"width": 1200, "height": 620})
         bob = devices.open("bob", viewport={"width": 360, "height": 720}, color_scheme="dark")
 
-        stories.a_notebook_is_shared(ann, bob)
+        stories.a_notebook_is_shared(site, ann, bob)
+        typists.edit_together(ann, bob)
         stories.offline_edits_are_merged(ann, bob)
         if screenshots:
             ann.screenshot(path=f"{screenshots}/laptop.png")
@@ -38,13 +39,20 @@ def main(kind: str, folder: str, screenshots: str | None = None) -> None:
         attacks.an_identity_cannot_be_forged(site)
         attacks.another_site_cannot_call(site)
         attacks.a_share_opens_nothing_else(site, bob)
+        attacks.a_damaged_value_destroys_nothing(ann, bob)
+        if kind == "compose":
+            attacks.a_costly_value_is_given_up(ann, bob)
+        else:
+            stories.a_developer_sees_edited_files(site, ann)
         stories.a_share_is_withdrawn(site, ann, bob)
+        stories.a_notebook_is_declined_left_and_deleted(site, ann, bob)
         stories.limits_are_shown(bob)
         if kind == "compose":
             stories.edits_arrive_once_a_share_returns(site, ann, bob)
             stories.the_page_follows_a_change_of_user(bob)
             stories.notes_and_accounts_outlast_their_containers(site, devices)
             stories.a_removed_account_is_signed_out(site, bob)
+            stories.the_guide_restores_accounts_and_opens_the_console(site, devices)
         assert not devices.errors, devices.errors
     print("the notes example works")
 

@@ -2,10 +2,18 @@
 
 import json
 
-from playwright.sync_api import Page
+from playwright.sync_api import Page, expect
 
 from .sites import Site
-from .stories import HOME, KEEP_CREDENTIALS, READ
+from .stories import HOME, KEEP_CREDENTIALS, READ, card, status, text
+
+STORE = "([id, bytes]) => kept.partition('notebooks/ann/Home/notes').set(id, new Uint8Array(bytes))"
+# Yjs updates by the client 1.
+DAMAGED = {
+    "cut short": b"\x01\x01\x01\x00\x04\x01\x04body\x09abc",
+    "an object within the text": b"\x01\x01\x01\x00\x05\x01\x04body\x02{}\x00",
+    "a deletion of letters that are yet to be typed": b"\x00\x01\x01\x01\x00\x7f",
+}
 
 
 def an_identity_cannot_be_forged(site: Site) -> None:
@@ -19,8 +27,10 @@ def an_identity_cannot_be_forged(site: Site) -> None:
     # The proxy and the backend might read these differently.
     for folder in ("//api", "/API", "/%61pi", "/x/../api", "/notes/../api", "/api/..", "/api%2f..%2fapi"):
         assert site.status(None, f"{folder}/credentials", HOME, forged) in (401, 404), folder
-    for path in ("/sharing.js", "/../sharing.js", "/client/../../../sharing.js"):
+    for path in ("/sharing.js", "/../sharing.js", "/listing/../../sharing.js", "/%2e%2e/sharing.js"):
         assert site.status(None, path, method="GET") == 404, path
+    for path in ("/listing/../", "/listing/%2e%2e/", "/listing/..%2f"):
+        assert "sharing.js" not in site.send(None, path, method="GET")[1], path
     assert site.status(None, "/notes/access?sort_key=count/ann", method="GET") == 403
 
 
@@ -32,7 +42,8 @@ def another_site_cannot_call(site: Site) -> None:
 
 
 def a_share_opens_nothing_else(site: Site, bob: Page) -> None:
-    assert json.loads(site.send("an", "/api/account")[1])["notebooks"] == {"an/Notes": {"guests": []}}
+    account = json.loads(site.send("an", "/api/account")[1])
+    assert account["notebooks"] == {"an/Notes": {"state": "member", "guests": []}}
     for title in ("Notes", "Hom"):
         assert site.status("bob", "/api/credentials", {"owner": "ann", "title": title}) == 403, title
     for title in ("", "Home/", "../ann/Notes", "Home\n", "\ud800", ["Home"], None, "x" * 2000):
@@ -42,6 +53,38 @@ def a_share_opens_nothing_else(site: Site, bob: Page) -> None:
         assert site.status("ann", f"/api/{call}", {**HOME, "guest": "ann"}) == 400, call
 
     bob.evaluate(KEEP_CREDENTIALS, HOME)
+    assert site.status("an", "/api/accept", HOME) == 403
+    # None of these changes anything.
+    for user, call in (("an", "leave"), ("ann", "leave"), ("bob", "delete"), ("ann", "share")):
+        assert site.status(user, f"/api/{call}", {**HOME, "guest": "bob"}) == 200, call
+    assert site.status("bob", "/api/credentials", HOME) == 200
     assert bob.evaluate(READ, "notebooks/ann/Home/notes") == "allowed"
     for partition in ("notebooks/ann/Notes/notes", "notebooks/ann/Homework/notes", "access"):
         assert bob.evaluate(READ, partition) == "AccessDenied", partition
+
+
+def a_damaged_value_destroys_nothing(ann: Page, bob: Page) -> None:
+    for name, value in DAMAGED.items():
+        store_and_discard(ann, bob, name, value)
+
+
+def a_costly_value_is_given_up(ann: Page, bob: Page) -> None:
+    # Two clients each put 18,000 letters right behind the same one. Yjs compares each pair of them.
+    letters = b"\xd0\x8c\x01%c\x00" + b"\x84\x03\x00\x01x" * 18_000
+    first = b"\x01\x03\x00\x04\x01\x04body\x01x"
+    # The client 4 needs the last letter of the client 1, so Yjs places those before the ones of the client 2.
+    last = b"\x01\x04\x00\x84\x01\xcf\x8c\x01\x01x"
+    store_and_discard(ann, bob, "costly", b"\x04" + last + first + letters % 2 + letters % 1 + b"\x00")
+
+
+def store_and_discard(ann: Page, bob: Page, name: str, value: bytes) -> None:
+    before = text(ann, 0).input_value()
+    bob.evaluate(STORE, [card(ann, 0).get_attribute("data-id"), list(value)])
+    for page in (ann, bob):
+        expect(card(page, 0).get_by_text("cannot be read"), name).to_be_visible()
+
+    card(ann, 0).get_by_role("button", name="Discard that change").click()
+    for page in (ann, bob):
+        expect(text(page, 0), name).to_be_editable()
+        expect(text(page, 0), name).to_have_value(before)
+    expect(status(ann)).to_have_text("Saved")

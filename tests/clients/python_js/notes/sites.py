@@ -29,11 +29,16 @@ def run(*command, **options) -> str:
     return done.stdout
 
 
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return free.getsockname()[1]
+
+
 class Site:
-    def __init__(self, cleanup: ExitStack) -> None:
+    def __init__(self, folder: Path, cleanup: ExitStack) -> None:
+        self.folder = folder
         self.scratch = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = free.getsockname()[1]
+        self.port = free_port()
         self.url = f"https://localhost:{self.port}"
 
     def send(self, user: str | None, path: str, body=None, headers=None, method="POST", password=PASSWORD):
@@ -61,7 +66,7 @@ class Site:
 
 class Processes(Site):
     def __init__(self, folder: Path, cleanup: ExitStack) -> None:
-        super().__init__(cleanup)
+        super().__init__(folder, cleanup)
         run("troupe", "bucket", "create", "notes")
         run("troupe", "bucket", "allow", "notes", "--key", os.environ["AWS_ACCESS_KEY_ID"], "--read", "--write")
         (self.scratch / "accounts").mkdir()
@@ -71,7 +76,8 @@ class Processes(Site):
         caddyfile = (folder / "Caddyfile").read_text()
         caddyfile = caddyfile.replace("{\n", "{\nadmin off\nauto_https disable_redirects\ndefault_bind 127.0.0.1\n", 1)
         caddyfile = caddyfile.replace("troupe:3904", os.environ["K2V_ENDPOINT"])
-        (self.scratch / "Caddyfile").write_text(re.sub("/data|/run/notes", str(self.scratch), caddyfile))
+        caddyfile = re.sub("/data|/run/notes", str(self.scratch), caddyfile)
+        (self.scratch / "Caddyfile").write_text(caddyfile.replace(" /srv/", f" {folder}/"))
 
         def start(*command, **variables) -> subprocess.Popen:
             with open(self.scratch / "log", "a") as log:
@@ -98,20 +104,20 @@ class Processes(Site):
 
 class Compose(Site):
     def __init__(self, folder: Path, cleanup: ExitStack) -> None:
-        super().__init__(cleanup)
+        super().__init__(folder, cleanup)
         name = f"notes-test-{os.getpid()}"
-        self.folder = folder
         self.environment = {
             **os.environ,
             "COMPOSE_PROJECT_NAME": name,
             "NOTES_DOMAIN": "localhost",
             "NOTES_HTTP_PORT": "127.0.0.1:0",
             "NOTES_HTTPS_PORT": f"127.0.0.1:{self.port}",
+            "NOTES_CONSOLE_PORT": str(free_port()),
             "NOTES_NODE_IMAGE": name,
             "NOTES_CADDY_IMAGE": name,
         }
         self.make_image(name)
-        cleanup.callback(run, "docker", "rmi", "--force", name, f"{name}-backend")
+        cleanup.callback(run, "docker", "rmi", "--force", name, f"{name}-backend", f"{name}-proxy")
         cleanup.callback(self.compose, "down", "--volumes")
 
         self.up()
@@ -121,15 +127,31 @@ class Compose(Site):
 
     def make_image(self, name: str) -> None:
         """Tests reach no registry, so this machine's programs stand in for the images of Node.js and Caddy."""
-        for program in map(shutil.which, ["node", "caddy", "sh", "cat", "test", "install", "mkdir", "mv", "rm"]):
+        programs = ["node", "esbuild", "caddy", "sh", "cat", "test", "install", "mkdir", "mv", "rm", "tar"]
+        for program in map(shutil.which, programs):
             run("install", "-D", "-t", self.scratch / "bin", program)
             libraries = subprocess.run(["ldd", program], capture_output=True, text=True).stdout
             for library in re.findall(r"/\S+", libraries):
                 run("install", "-D", library, f"{self.scratch}{library}")
+        self.add_npm()
         (self.scratch / "Dockerfile").write_text(
             'FROM scratch\nCOPY . /\nENV XDG_DATA_HOME=/data\nCMD ["caddy", "run", "--config", "/etc/caddy/Caddyfile"]\n'
         )
         run("docker", "build", "--tag", name, self.scratch)
+
+    def add_npm(self) -> None:
+        """It finds Debian's packages installed, and fails if package.json asks for anything else."""
+        shutil.copytree(Path(shutil.which("npm")).resolve().parents[1], self.scratch / "npm")
+        npm = self.scratch / "bin/npm"
+        npm.write_text('#!/bin/sh\nexec node /npm/bin/npm-cli.js --offline "$@"\n')
+        npm.chmod(0o755)
+
+        modules = self.scratch / "app/examples/notes/node_modules"
+        for package in ("yjs", "lib0", "isomorphic.js"):
+            shutil.copytree(f"/usr/share/nodejs/{package}", modules / package)
+        (modules / "esbuild").mkdir()
+        esbuild = {"name": "esbuild", "version": run("esbuild", "--version").strip()}
+        (modules / "esbuild/package.json").write_text(json.dumps(esbuild))
 
     def compose(self, *arguments: str, **options) -> str:
         return run("docker", "compose", *arguments, cwd=self.folder, env=self.environment, **options)

@@ -4,13 +4,13 @@ import re
 
 from playwright.sync_api import Browser, Locator, Page, expect
 
-from .sites import PASSWORD, Compose, Site
+from .sites import PASSWORD, Compose, Site, run
 
 expect.set_options(timeout=60_000)
 
 HOME = {"owner": "ann", "title": "Home"}
 KEEP_CREDENTIALS = """async (notebook) => {
-  const { Bucket } = await import('/client/troupe-k2v.js')
+  const { Bucket } = await import('/libraries.js')
   const credentials = await (await import('/backend.js')).call('credentials', notebook)
   window.kept = new Bucket({ bucket: 'notes', endpoints: location.origin, credentials })
 }"""
@@ -78,7 +78,23 @@ def submit(page: Page, label: str, value: str) -> None:
     page.keyboard.press("Enter")
 
 
-def a_notebook_is_shared(ann: Page, bob: Page) -> None:
+def answer_invitation(page: Page, answer: str) -> None:
+    # This saves the wait for the page's next refresh.
+    page.evaluate("dispatchEvent(new Event('focus'))")
+    page.get_by_role("button", name=answer).click()
+    expect(page.get_by_role("button", name=answer)).to_be_hidden()
+
+
+def confirm(page: Page, button: str) -> None:
+    page.once("dialog", lambda dialog: dialog.accept())
+    page.get_by_role("button", name=button).click()
+
+
+def has_copy(page: Page, notebook: str) -> bool:
+    return any(database["name"].endswith(notebook) for database in page.evaluate("indexedDB.databases()"))
+
+
+def a_notebook_is_shared(site: Site, ann: Page, bob: Page) -> None:
     write(ann, "Diary", "Not for Bob")
     submit(ann, "New notebook", "Home")
     expect(notebooks(ann)).to_have_value("ann/Home")
@@ -89,13 +105,16 @@ def a_notebook_is_shared(ann: Page, bob: Page) -> None:
     submit(ann, "Share with", "bbo")
     expect(ann.get_by_role("alert")).to_have_text("bbo has never signed in.")
     submit(ann, "Share with", "bob")
-    expect(ann.get_by_text("Stop sharing with bob")).to_be_visible()
+    expect(ann.get_by_text("Cancel bob's invitation")).to_be_visible()
 
     expect(bob.get_by_text("No notes yet")).to_be_visible()
-    bob.evaluate("dispatchEvent(new Event('focus'))")
-    notebooks(bob).select_option("Home (ann)")
+    expect(bob.get_by_text("ann invites you to “Home”")).to_be_visible()
+    assert site.status("bob", "/api/credentials", HOME) == 403
+    assert not has_copy(bob, "ann/Home")
+    answer_invitation(bob, "Accept")
     expect(text(bob, 0)).to_have_value("Milk\nBread\nApples")
     expect(bob.locator("article")).to_have_count(3)
+    assert has_copy(bob, "ann/Home")
 
 
 def offline_edits_are_merged(ann: Page, bob: Page) -> None:
@@ -124,13 +143,33 @@ def a_tab_opens_on_a_silent_network(site: Site, ann: Page, bob: Page) -> None:
     given_up = []
     ann.context.on("requestfailed", lambda request: given_up.append(request.url))
     with site.silence():
-        tab.goto(ann.url)
+        tab.goto(ann.url.replace("#", "?from=mail#"))
         text(tab, 1).fill("Tiles museum")
         expect(text(ann, 1)).to_have_value("Tiles museum")
         # The copies end requests of their own, which the page does not wait for.
         assert all(url.startswith(f"{site.url}/notes") for url in given_up), given_up
     expect(text(bob, 1)).to_have_value("Tiles museum")
     tab.close()
+
+
+def a_developer_sees_edited_files(site: Site, ann: Page) -> None:
+    public = site.folder / "public"
+    (public / "images").mkdir()
+    (public / "images/new logo@2x.svg").write_text('<svg xmlns="http://www.w3.org/2000/svg" width="9" height="9"/>')
+    (public / ".secret").write_text("x")
+    index = public / "index.html"
+    index.write_text(index.read_text().replace("<title>Notes", "<title>Edited"))
+    assert site.status(None, "/?from=mail", method="GET") == 200
+    assert site.status(None, "/.secret", method="GET") == 404
+
+    # On a busy machine, a reload gives up waiting for the files.
+    for _ in range(10):
+        if ann.title() != "Edited":
+            ann.reload()
+    assert ann.title() == "Edited"
+    with site.silence():
+        ann.evaluate("document.body.insertAdjacentHTML('beforeend', '<img src=\"images/new logo@2x.svg\">')")
+        expect(ann.locator("img")).to_have_js_property("naturalWidth", 9)
 
 
 def a_share_is_withdrawn(site: Site, ann: Page, bob: Page) -> None:
@@ -157,6 +196,45 @@ def a_share_is_withdrawn(site: Site, ann: Page, bob: Page) -> None:
     assert questions, "an unsent edit was discarded without a question"
 
 
+def a_notebook_is_declined_left_and_deleted(site: Site, ann: Page, bob: Page) -> None:
+    trip = {"owner": "ann", "title": "Trip"}
+    submit(ann, "New notebook", "Trip")
+    expect(notebooks(ann)).to_have_value("ann/Trip")
+    expect(ann.get_by_text("No notes yet")).to_be_visible()
+    write(ann, "Route", "Porto")
+
+    def invite(answer: str) -> None:
+        assert site.status("ann", "/api/share", {**trip, "guest": "bob"}) == 200
+        answer_invitation(bob, answer)
+
+    invite("Decline")
+    assert site.status("bob", "/api/accept", trip) == 403
+
+    invite("Accept")
+    expect(text(bob, 0)).to_have_value("Porto")
+    bob.evaluate(KEEP_CREDENTIALS, trip)
+    confirm(bob, "Leave notebook")
+    expect(notebooks(bob).locator("option")).to_have_text(["Notes"])
+    assert bob.evaluate(READ, "notebooks/ann/Trip/notes") == "RevokedToken"
+
+    invite("Accept")
+    expect(text(bob, 0)).to_have_value("Porto")
+    bob.evaluate(KEEP_CREDENTIALS, trip)
+    confirm(ann, "Delete notebook")
+    expect(notebooks(ann).locator("option")).to_have_text(["Home", "Notes"])
+    assert bob.evaluate(READ, "notebooks/ann/Trip/notes") == "RevokedToken"
+    bob.evaluate("dispatchEvent(new Event('focus'))")
+    bob.get_by_text("Remove from this device").click()
+    expect(notebooks(bob).locator("option")).to_have_text(["Notes"])
+
+    # A new notebook with that title has neither the notes nor the guests.
+    assert site.status("ann", "/api/create", trip) == 200
+    assert site.status("bob", "/api/credentials", trip) == 403
+    ann.evaluate(KEEP_CREDENTIALS, trip)
+    assert ann.evaluate("Array.fromAsync(kept.partition('notebooks/ann/Trip/notes').keys())") == []
+    notebooks(ann).select_option("Home")
+
+
 def limits_are_shown(bob: Page) -> None:
     write(bob, "Novel", "word " * 42_000)
     expect(status(bob)).to_contain_text("This notebook is full")
@@ -164,9 +242,9 @@ def limits_are_shown(bob: Page) -> None:
     text(bob, 0).fill("A short story")
     expect(status(bob)).to_have_text("Saved")
 
-    # One request uses up the bytes of more than a minute. Only small requests pass that debt.
+    # One request uses up the bytes of nearly half a minute. Only small requests pass that debt.
     bob.evaluate(KEEP_CREDENTIALS, {"owner": "bob", "title": "Notes"})
-    bob.evaluate("kept.partition('notebooks/bob/Notes/flood').set('a', 'v'.repeat(6e6)).catch(() => {})")
+    bob.evaluate("kept.partition('notebooks/bob/Notes/flood').set('a', 'v'.repeat(1.1e6)).catch(() => {})")
     text(bob, 0).fill("A poem " * 1000)
     expect(status(bob)).to_contain_text("Slowed down")
 
@@ -174,7 +252,7 @@ def limits_are_shown(bob: Page) -> None:
 def edits_arrive_once_a_share_returns(site: Site, ann: Page, bob: Page) -> None:
     share = {"title": "Home", "guest": "bob"}
     assert site.status("ann", "/api/share", share) == 200
-    bob.reload()
+    answer_invitation(bob, "Accept")
     expect(text(bob, 1)).to_have_value("Only Ann's")
 
     assert site.status("ann", "/api/withdraw", share) == 200
@@ -182,6 +260,7 @@ def edits_arrive_once_a_share_returns(site: Site, ann: Page, bob: Page) -> None:
     card(bob, 0).get_by_label("Title").fill("Shopping")
 
     assert site.status("ann", "/api/share", share) == 200
+    answer_invitation(bob, "Accept")
     expect(card(ann, 0).get_by_label("Title")).to_have_value("Shopping")
     expect(status(bob)).to_have_text("Saved")
 
@@ -212,3 +291,21 @@ def a_removed_account_is_signed_out(site: Compose, bob: Page) -> None:
     bob.reload()
     expect(status(bob)).to_have_text("Not signed in")
     expect(bob.get_by_role("link", name="Sign in")).to_be_visible()
+
+
+def the_guide_restores_accounts_and_opens_the_console(site: Compose, devices: Devices) -> None:
+    guide = (site.folder / "../../docs/how-to/own-application.md").read_text().splitlines()
+
+    def follow(words: str) -> str:
+        (command,) = (line for line in guide if line.startswith("docker") and words in line)
+        return run("sh", "-c", command.replace("~", str(site.scratch)), cwd=site.folder, env=site.environment)
+
+    follow("tar -c")
+    site.account("remove", "an")
+    follow("tar -x")
+    follow("caddy reload")
+    assert site.status("an", "/api/account") == 200
+
+    page = devices.browser.new_page()
+    page.goto(re.search(r"http://\S+", follow("troupe console"))[0])
+    expect(page.get_by_role("link", name="Buckets").first).to_be_visible()

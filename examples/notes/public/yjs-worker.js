@@ -1,0 +1,37 @@
+// Merges the values of a note, for sandbox.js. Each value is a whole Yjs document.
+
+import { Y } from './libraries.js'
+
+onmessage = ({ data: values }) => {
+  try {
+    // A new document also drops the deleted text that a card keeps for undo.
+    const merged = Y.encodeStateAsUpdate(load(values))
+    // The page will take this step on its own thread.
+    load([values[0], merged])
+    postMessage({ merged })
+  } catch (error) {
+    postMessage({ problem: error.message })
+  }
+}
+postMessage('ready')
+
+function load(values) {
+  const doc = new Y.Doc()
+  const texts = [doc.getText('title'), doc.getText('body')]
+  for (const value of values) {
+    if (!Y.decodeUpdate(value).structs.every(isPlainText)) throw new Error('it is not plain text')
+    Y.applyUpdate(doc, value)
+  }
+
+  // Yjs would apply the rest later, for example a deletion of what the user types next.
+  if (doc.store.pendingStructs || doc.store.pendingDs) throw new Error('it is incomplete')
+  if (texts.some((text) => text.length !== text.toString().length)) {
+    throw new Error('it is inconsistent')
+  }
+  return doc
+}
+
+function isPlainText({ content, length, parentSub }) {
+  const isText = content instanceof Y.ContentString || content instanceof Y.ContentDeleted
+  return isText && length > 0 && parentSub === null
+}
