@@ -56,7 +56,10 @@ async function account(user) {
   return { user, notebooks, invitations }
 }
 
-async function credentials(user, { owner, title }) {
+async function credentials(user, { owner, title, forUser = user }) {
+  // A page starts with the copies of its last user, whose edits the next one must not send.
+  if (forUser !== user) throw new Refusal(403, 'Another user is signed in.')
+
   const notebook = nameOf(owner, title)
   // They are issued before the check. So a withdrawal either fails the check, or revokes them.
   const issued = await kv.delegate({

@@ -23,11 +23,11 @@ export async function call(name, body = {}, signal = undefined) {
 }
 
 /** Makes no request. The client asks for credentials when it has none that are valid. */
-export function partitionOf(owner, title) {
+export function partitionOf(user, owner, title) {
   const kv = new Bucket({
     bucket: 'notes',
     endpoints: location.origin,
-    credentials: ({ signal }) => call('credentials', { owner, title }, signal),
+    credentials: ({ signal }) => call('credentials', { owner, title, forUser: user }, signal),
     deadlineSeconds: DEADLINE_SECONDS,
   })
   return kv.partition(`notebooks/${owner}/${title}/notes`)

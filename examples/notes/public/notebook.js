@@ -18,10 +18,10 @@ export class Notebook {
   #onChange
 
   static async open(user, name, onChange) {
-    const copy = await LocalCopy.open(partitionOf(...name.split('/')), {
+    const copy = await LocalCopy.open(partitionOf(user, ...name.split('/')), {
       user,
       // A deleted note has no values, so an edit wins over a deletion.
-      merge: (_base, mine, theirs) => mergeValues([...mine.values, ...theirs.values]),
+      merge: (_base, local, remote) => mergeValues([...local.values, ...remote.values]),
     })
     return new Notebook(copy, onChange)
   }
@@ -124,7 +124,10 @@ export class Notebook {
   #addCard(id) {
     const card = new Card(id, () => this.#save(card))
     card.element.addEventListener('compositionend', () => this.#schedule(id))
-    card.element.querySelector('.delete').onclick = () => this.#inTurn(() => this.#delete(id))
+    card.element.querySelector('.delete').onclick = () => {
+      // A typist reaches this button with Tab, and presses it with the next space.
+      if (confirm('Delete this note?')) this.#inTurn(() => this.#delete(id))
+    }
     card.element.querySelector('.damage button').onclick = () => {
       this.#inTurn(() => this.#reconcile(id, { discardUnreadable: true }))
     }

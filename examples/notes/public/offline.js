@@ -1,6 +1,6 @@
-// A service worker that keeps the page's files. It answers without asking the network, which may be
-// silent for minutes. Each visit downloads the files for the next one. They are put to use only
-// when a page opens, so that it does not load parts of two releases.
+// A service worker that keeps the page's files. It opens the page without waiting for the network,
+// which may be silent for minutes. Each visit downloads the files for the next one. They are put to
+// use only when a page opens, so that it does not load parts of two releases.
 
 /** A reload asks for the newest files, so it waits this long for them. */
 const RELOAD_WAIT_MS = 3_000

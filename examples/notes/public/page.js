@@ -107,7 +107,11 @@ function showNotebooks() {
 
   // Attaching the cards again would take the focus from them.
   const cards = notebook?.show()
-  if (!cards?.isConnected) element('notes').replaceChildren(cards ?? '')
+  if (!cards?.isConnected) {
+    // A field that is detached in the middle of a composition never reports its end.
+    element('notes').querySelector(':focus')?.blur()
+    element('notes').replaceChildren(cards ?? '')
+  }
   showStatus()
 }
 
@@ -169,15 +173,15 @@ function statusText(notebook) {
   if (offline && unsent) return `Offline, ${unsent} ${unsent === 1 ? 'note' : 'notes'} to send`
   if (offline) return 'Offline'
   if (error) return `Not sent: ${error.message}`
-  if (!live) return 'Connecting'
-  return unsent || notebook.isSaving ? 'Saving' : 'Saved'
+  if (unsent || notebook.isSaving) return 'Saving'
+  return live ? 'Saved' : 'Connecting'
 }
 
 function complain(error) {
   element('problem').textContent = error.message
 }
 
-/** The handler of a button or a form, which shows why its `work` has failed. */
+/** An event handler that clears the last problem, and shows why its `work` has failed. */
 function action(work) {
   return (event) => {
     event.preventDefault()
@@ -248,7 +252,7 @@ addEventListener('storage', () => {
 })
 addEventListener('hashchange', showNotebooks)
 addEventListener('focus', refresh)
-addEventListener('online', refresh)
+addEventListener('online', action(refresh))
 
 // A browser refuses the worker if it does not trust the certificate. The rest works without it.
 navigator.serviceWorker?.register('offline.js').catch(console.warn)

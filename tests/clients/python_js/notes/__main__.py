@@ -39,7 +39,7 @@ def main(kind: str, folder: str, screenshots: str | None = None) -> None:
         attacks.an_identity_cannot_be_forged(site)
         attacks.another_site_cannot_call(site)
         attacks.a_share_opens_nothing_else(site, bob)
-        attacks.a_damaged_value_destroys_nothing(ann, bob)
+        attacks.a_damaged_value_can_be_discarded(ann, bob)
         if kind == "compose":
             attacks.a_costly_value_is_given_up(ann, bob)
         else:

@@ -20,6 +20,7 @@ def an_identity_cannot_be_forged(site: Site) -> None:
     forged = {"remote-user": "ann", "remote_user": "ann"}
     assert site.status("ann", "/api/credentials", HOME) == 200
     assert site.status("ann", "/api/credentials", HOME, password="wrong") == 401
+    assert site.status("bob", "/api/credentials", {**HOME, "forUser": "ann"}) == 403
     assert site.status(None, "/api/credentials", HOME, forged) == 401
     assert site.status("an", "/api/credentials", HOME, forged) == 403
     assert site.status("an", "/api/credentials", HOME, {**forged, "connection": "remote-user"}) == 403
@@ -63,7 +64,7 @@ def a_share_opens_nothing_else(site: Site, bob: Page) -> None:
         assert bob.evaluate(READ, partition) == "AccessDenied", partition
 
 
-def a_damaged_value_destroys_nothing(ann: Page, bob: Page) -> None:
+def a_damaged_value_can_be_discarded(ann: Page, bob: Page) -> None:
     for name, value in DAMAGED.items():
         store_and_discard(ann, bob, name, value)
 
@@ -83,7 +84,7 @@ def store_and_discard(ann: Page, bob: Page, name: str, value: bytes) -> None:
     for page in (ann, bob):
         expect(card(page, 0).get_by_text("cannot be read"), name).to_be_visible()
 
-    card(ann, 0).get_by_role("button", name="Discard that change").click()
+    card(ann, 0).get_by_role("button", name="Keep only what is shown").click()
     for page in (ann, bob):
         expect(text(page, 0), name).to_be_editable()
         expect(text(page, 0), name).to_have_value(before)

@@ -85,13 +85,13 @@ def answer_invitation(page: Page, answer: str) -> None:
     expect(page.get_by_role("button", name=answer)).to_be_hidden()
 
 
-def confirm(page: Page, button: str) -> None:
-    page.once("dialog", lambda dialog: dialog.accept())
-    page.get_by_role("button", name=button).click()
+def confirm(button: Locator) -> None:
+    button.page.once("dialog", lambda dialog: dialog.accept())
+    button.click()
 
 
 def has_copy(page: Page, notebook: str) -> bool:
-    return any(database["name"].endswith(notebook) for database in page.evaluate("indexedDB.databases()"))
+    return any(notebook in database["name"] for database in page.evaluate("indexedDB.databases()"))
 
 
 def a_notebook_is_shared(site: Site, ann: Page, bob: Page) -> None:
@@ -126,7 +126,7 @@ def offline_edits_are_merged(ann: Page, bob: Page) -> None:
     expect(status(bob)).to_have_text("Offline, 1 note to send")
 
     text(ann, 0).fill("Oat milk\nBread\nApples")
-    card(ann, 2).get_by_role("button", name="Delete").click()
+    confirm(card(ann, 2).get_by_role("button", name="Delete"))
     expect(status(ann)).to_have_text("Saved")
     expect(text(bob, 0)).to_have_value("Milk\nBread\nApples\nCoffee")
 
@@ -213,14 +213,14 @@ def a_notebook_is_declined_left_and_deleted(site: Site, ann: Page, bob: Page) ->
     invite("Accept")
     expect(text(bob, 0)).to_have_value("Porto")
     bob.evaluate(KEEP_CREDENTIALS, trip)
-    confirm(bob, "Leave notebook")
+    confirm(bob.get_by_text("Leave notebook"))
     expect(notebooks(bob).locator("option")).to_have_text(["Notes"])
     assert bob.evaluate(READ, "notebooks/ann/Trip/notes") == "RevokedToken"
 
     invite("Accept")
     expect(text(bob, 0)).to_have_value("Porto")
     bob.evaluate(KEEP_CREDENTIALS, trip)
-    confirm(ann, "Delete notebook")
+    confirm(ann.get_by_text("Delete notebook"))
     expect(notebooks(ann).locator("option")).to_have_text(["Home", "Notes"])
     assert bob.evaluate(READ, "notebooks/ann/Trip/notes") == "RevokedToken"
     bob.evaluate("dispatchEvent(new Event('focus'))")
@@ -242,9 +242,9 @@ def limits_are_shown(bob: Page) -> None:
     text(bob, 0).fill("A short story")
     expect(status(bob)).to_have_text("Saved")
 
-    # One request uses up the bytes of nearly half a minute. Only small requests pass that debt.
+    # One request uses up the bytes of half a minute. Only small requests pass that debt.
     bob.evaluate(KEEP_CREDENTIALS, {"owner": "bob", "title": "Notes"})
-    bob.evaluate("kept.partition('notebooks/bob/Notes/flood').set('a', 'v'.repeat(1.1e6)).catch(() => {})")
+    bob.evaluate("kept.partition('notebooks/bob/Notes/flood').set('a', 'v'.repeat(1.2e6)).catch(() => {})")
     text(bob, 0).fill("A poem " * 1000)
     expect(status(bob)).to_contain_text("Slowed down")
 

@@ -2,7 +2,7 @@
 
 from playwright.sync_api import Page, expect
 
-from .stories import card, status, text, write
+from .stories import card, confirm, status, text, write
 
 
 def edit_together(ann: Page, bob: Page) -> None:
@@ -12,7 +12,7 @@ def edit_together(ann: Page, bob: Page) -> None:
     a_selection_is_replaced_and_only_that_is_undone(ann, bob)
     an_input_method_is_not_interrupted(ann, bob)
     emoji_and_equal_letters_are_told_apart(ann, bob)
-    card(ann, 0).get_by_role("button", name="Delete").click()
+    confirm(card(ann, 0).get_by_role("button", name="Delete"))
     expect(card(bob, 0).get_by_label("Title")).to_have_value("Groceries")
 
 
@@ -87,6 +87,14 @@ def an_input_method_is_not_interrupted(ann: Page, bob: Page) -> None:
     both_see(ann, bob, "go to 日本")
     ann.keyboard.press("Control+z")
     both_see(ann, bob, "go to ")
+
+    # The browser's Back button can change the notebook in the middle of a word.
+    compose("き")
+    ann.go_back()
+    expect(text(ann, 0)).to_have_value("Not for Bob")
+    ann.go_forward()
+    bob.keyboard.insert_text("on ")
+    both_see(ann, bob, "go on to き")
 
 
 def emoji_and_equal_letters_are_told_apart(ann: Page, bob: Page) -> None:
