@@ -39,15 +39,15 @@ def main(kind: str, folder: str, screenshots: str | None = None) -> None:
         attacks.an_identity_cannot_be_forged(site)
         attacks.another_site_cannot_call(site)
         attacks.a_share_opens_nothing_else(site, bob)
-        attacks.a_damaged_value_can_be_discarded(ann, bob)
         if kind == "compose":
+            attacks.a_damaged_value_can_be_discarded(ann, bob)
             attacks.a_costly_value_is_given_up(ann, bob)
         else:
             stories.a_developer_sees_edited_files(site, ann)
         stories.a_share_is_withdrawn(site, ann, bob)
-        stories.a_notebook_is_declined_left_and_deleted(site, ann, bob)
         stories.limits_are_shown(bob)
         if kind == "compose":
+            stories.a_notebook_is_declined_left_and_deleted(site, ann, bob)
             stories.edits_arrive_once_a_share_returns(site, ann, bob)
             stories.the_page_follows_a_change_of_user(bob)
             stories.notes_and_accounts_outlast_their_containers(site, devices)
