@@ -8,6 +8,7 @@ use super::message::{AntiEntropyRequest, AntiEntropyResponse};
 use super::notifier::{NotifierAction, PendingUpdates, ShardNotifier};
 use super::pace::Pace;
 use super::progress::AntiEntropyProgress;
+use super::schedule::Comparisons;
 use crate::catch_up::ShardTask;
 use crate::round::{ResponseLimits, respond};
 use crate::stored::StoredReplica;
@@ -130,6 +131,8 @@ enum TaskResult {
     Event(Box<Event>),
     /// A shard has received its updates.
     Delivered(ShardIndex),
+    /// See [`AntiEntropy::comparisons`].
+    ComparisonsWanted(oneshot::Sender<Comparisons>),
 }
 
 impl From<Event> for TaskResult {
@@ -235,6 +238,7 @@ impl StreamHandler<TaskResult> for AntiEntropyActor {
     fn handle(&mut self, outcome: TaskResult, _: &mut Context<Self>) {
         match outcome {
             TaskResult::Event(event) => self.resume(*event),
+            TaskResult::ComparisonsWanted(answer) => _ = answer.send(self.core.comparisons()),
             TaskResult::Delivered(shard) => {
                 let next = self.notifier.delivered(shard);
                 self.notify(shard, next);
@@ -622,6 +626,15 @@ impl AntiEntropy {
     /// ended.
     pub fn compare_now(&self, what: CompareNow) {
         let _ = self.events.send(Event::CompareNow(what).into());
+    }
+
+    /// The comparisons that have finished so far; `None` if the actor has ended.
+    pub async fn comparisons(&self) -> Option<Comparisons> {
+        let (answer, answered) = oneshot::channel();
+        self.events
+            .send(TaskResult::ComparisonsWanted(answer))
+            .ok()?;
+        answered.await.ok()
     }
 
     pub fn rate(&self) -> Rate {

@@ -9,7 +9,7 @@ use super::progress::{AntiEntropyProgress, FillProgress, RoundFailure};
 use super::round_queue::{
     ComparisonStart, RequestPurpose, RoundWait, Rounds, RunningRound, SentComparison,
 };
-use super::schedule::{FinishedComparison, ReplicaPair, Schedule, Urgency};
+use super::schedule::{Comparisons, FinishedComparison, ReplicaPair, Schedule, Urgency};
 use crate::catch_up::{CatchUp, Counterpart, ShardTask, ShardView};
 use crate::message::{
     AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, ExpectedSides, RoundStart,
@@ -194,6 +194,10 @@ impl AntiEntropyCore {
             && asks.is_empty()
             && self.rounds.waiting() == 0
             && until_ms < self.schedule.quiet_until_ms()
+    }
+
+    pub(crate) fn comparisons(&self) -> Comparisons {
+        self.schedule.comparisons(self.moment)
     }
 
     /// What anti-entropy is doing for the shard.
@@ -384,12 +388,14 @@ impl AntiEntropyCore {
         if urgency(self.shards.get(&index)) == Urgency::Routine
             && self.schedule.is_repeated(outcome)
         {
+            self.schedule.caught_up(outcome);
             return Ok(false);
         }
         // A replica that has changed its writer id meanwhile may have lost what was compared.
         if replica.summary(index)?.writer != own.writer {
             return Ok(self.awaits(pair));
         }
+        self.schedule.caught_up(outcome);
         let Some(shard) = self.shards.get_mut(&index) else {
             return Ok(false);
         };

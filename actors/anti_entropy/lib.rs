@@ -51,3 +51,4 @@ pub use message::{
 pub use progress::{AntiEntropyProgress, FillProgress, PeerProgress, RoundFailure};
 pub use replica::{FetchedStates, LocalReplica, ShardSummary, Span};
 pub use round::{ResponseLimits, respond};
+pub use schedule::Comparisons;

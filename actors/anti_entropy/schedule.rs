@@ -5,6 +5,7 @@ use super::message::{ComparisonSide, QuietSide};
 use super::progress::PeerProgress;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex, WriterId};
+use troupe_control::layout::ShardSet;
 use troupe_shard::Moment;
 
 /// How urgent a comparison is, the most urgent first.
@@ -65,6 +66,8 @@ struct PairState {
     peer_writer: Option<WriterId>,
     /// What this replica had committed when it last compared clocks with the peer.
     clocks_compared_at: Option<u64>,
+    /// This replica has all that the peer had at this moment of the node's logical time.
+    caught_up_to: u64,
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +75,25 @@ struct PeerAvailability {
     is_up: bool,
     /// Whether a digest request is outstanding.
     is_asked: bool,
+}
+
+/// How recently this node has caught up with the other replicas of its shards.
+#[derive(Debug)]
+pub struct Comparisons {
+    /// The present, in this node's logical time.
+    pub moment: u64,
+    caught_up_to: Vec<(ReplicaPair, u64)>,
+}
+
+impl Comparisons {
+    /// The shards in which a comparison with `peer` has begun after `moment`, and has finished.
+    pub fn begun_after(&self, moment: u64, peer: NodeId) -> ShardSet {
+        self.caught_up_to
+            .iter()
+            .filter(|(pair, began)| pair.peer == peer && *began > moment)
+            .map(|(pair, _)| pair.shard)
+            .collect()
+    }
 }
 
 /// When each pair is due, and which peers are available.
@@ -235,6 +257,25 @@ impl Schedule {
         self.peers.entry(peer).or_default().is_asked = is_asked;
     }
 
+    /// Records when a comparison between complete replicas began. Only its initiator knows that.
+    pub(super) fn caught_up(&mut self, outcome: &FinishedComparison) {
+        let are_complete = outcome.own.is_complete && outcome.theirs.is_complete;
+        if outcome.is_answer
+            && are_complete
+            && let Some(comparison) = self.comparisons.get_mut(&outcome.pair)
+        {
+            comparison.caught_up_to = outcome.began;
+        }
+    }
+
+    pub(super) fn comparisons(&self, moment: u64) -> Comparisons {
+        let pairs = self.comparisons.iter();
+        Comparisons {
+            moment,
+            caught_up_to: pairs.map(|(pair, it)| (*pair, it.caught_up_to)).collect(),
+        }
+    }
+
     /// Records that the pair is equal.
     pub(super) fn found_equal(&mut self, outcome: &FinishedComparison, now_ms: u64) {
         let FinishedComparison {
@@ -255,6 +296,7 @@ impl Schedule {
                 asked_at: is_answer.then_some(own.learned),
                 peer_writer: Some(theirs.writer),
                 clocks_compared_at: clocks_compared_at.or(comparison.clocks_compared_at),
+                caught_up_to: comparison.caught_up_to,
                 ..PairState::default()
             };
         }

@@ -61,6 +61,12 @@ mutations! {
     CopyTakenForLoss,
     /// A replica becomes complete without the histories of its peers.
     HistoryNotAdopted,
+    /// A replica adopts a peer's history only when it is filled.
+    ComparedHistoryNotAdopted,
+    /// A former replica stays at the change that its successor has adopted.
+    HandOverLeavesNoChange,
+    /// A follower that has received nothing counts as having seen all that the stores have.
+    IdleReadCountsAsReceived,
     /// A watch sends items that the client's stamp does not cover yet.
     ItemsSentBeforeTheirStamp,
     /// A follower of a quiet partition gets no new seen marker.

@@ -29,8 +29,8 @@ pub use context::{CLOSED, Context};
 pub use expiry::Expiry;
 pub use item::{Branch, Item, Sibling, Value};
 pub use marker::{MarkerError, SeenMarker};
-pub use seal::TokenKey;
-pub use stamp::{HistoryStamp, NodeTag, StoreChange, Timeline};
+pub use seal::{MarkerKeys, TokenKey};
+pub use stamp::{Frontier, HistoryStamp, NodeTag, StoreChange, Timeline};
 pub use state_hash::{ETag, MalformedETag};
 pub use token::{SeenItem, TokenError};
 

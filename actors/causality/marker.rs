@@ -1,6 +1,6 @@
 //! Seen markers: a range poller's position in a shard's history.
 
-use super::seal::{Binding, SealError, SealPurpose, TokenKey};
+use super::seal::{Binding, MarkerKeys, SealError, SealPurpose, TokenKey, open};
 use super::stamp::{HistoryStamp, STAMPED};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{PartitionHash, WriterId};
@@ -153,11 +153,27 @@ impl TokenKey {
         partition: PartitionHash,
         text: &str,
     ) -> Result<SeenMarker, MarkerError> {
+        self.marker_keys().open(partition, text)
+    }
+}
+
+impl MarkerKeys {
+    /// As [`TokenKey::open_marker`].
+    ///
+    /// # Errors
+    /// [`MarkerError`].
+    pub fn open(&self, partition: PartitionHash, text: &str) -> Result<SeenMarker, MarkerError> {
         let binding = Binding {
             partition,
             sort_key: None,
         };
-        let seen = self.open(SealPurpose::Marker, binding, MARKER_BYTES_MAX, text)?;
+        let seen = open(
+            &self.0,
+            SealPurpose::Marker,
+            binding,
+            MARKER_BYTES_MAX,
+            text,
+        )?;
         Ok(SeenMarker { seen })
     }
 }

@@ -1,5 +1,6 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use siphasher::sip::SipHasher24;
 use std::fmt;
@@ -21,11 +22,21 @@ use troupe_base::ids::{PartitionHash, WriterId};
 /// partitions. The MAC serves as the nonce (SIV: Rogaway, Shrimpton, "Deterministic
 /// Authenticated-Encryption", EUROCRYPT 2006).
 #[derive(Clone)]
-pub struct TokenKey {
-    keyed: SipHasher24,
-    /// Other keys of this cluster, whose seals are also accepted.
-    others: Arc<[SipHasher24]>,
+pub struct TokenKey(Arc<DerivedKeys>);
+
+/// The first key of each list seals. The others are of the same cluster, and are also accepted.
+#[derive(Clone, Default)]
+struct DerivedKeys {
+    tokens: Vec<SipKey>,
+    markers: MarkerKeys,
 }
+
+/// The part of a [`TokenKey`] that opens seen markers and event ids. A backup holds it as a secret.
+/// It is of no use for causality tokens.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct MarkerKeys(pub(super) Vec<SipKey>);
+
+type SipKey = [u8; 16];
 
 /// Domain separator, so that a token is never accepted as a marker or the reverse.
 #[derive(Clone, Copy)]
@@ -64,18 +75,30 @@ const PAIR_BYTES: usize = 16;
 impl TokenKey {
     /// Takes the key of the control plane.
     pub fn new(key: &[u8; 32]) -> TokenKey {
-        TokenKey {
-            keyed: keyed(key),
-            others: Arc::new([]),
-        }
+        TokenKey(Arc::default()).opening(std::iter::once(key))
     }
 
     /// Also accepts text sealed with these keys.
     #[must_use]
-    pub fn opening<'k>(self, others: impl Iterator<Item = &'k [u8; 32]>) -> TokenKey {
-        TokenKey {
-            others: others.map(keyed).collect(),
-            ..self
+    pub fn opening<'k>(mut self, others: impl Iterator<Item = &'k [u8; 32]>) -> TokenKey {
+        let derived = Arc::make_mut(&mut self.0);
+        for key in others {
+            let digest: [u8; 32] = Sha256::digest(key).into();
+            let (halves, _) = digest.as_chunks();
+            derived.tokens.push(halves[0]);
+            derived.markers.0.push(halves[1]);
+        }
+        self
+    }
+
+    pub fn marker_keys(&self) -> &MarkerKeys {
+        &self.0.markers
+    }
+
+    pub(super) fn keys(&self, purpose: SealPurpose) -> &[SipKey] {
+        match purpose {
+            SealPurpose::Token => &self.0.tokens,
+            SealPurpose::Marker | SealPurpose::KeyStream => &self.0.markers.0,
         }
     }
 
@@ -92,52 +115,46 @@ impl TokenKey {
             bytes.extend_from_slice(&time.to_be_bytes());
         }
 
-        let mac = mac(&self.keyed, purpose, binding, &bytes[MAC_BYTES..]);
+        let key = &SipHasher24::new_with_key(&self.keys(purpose)[0]);
+        let mac = mac(key, purpose, binding, &bytes[MAC_BYTES..]);
         bytes[..MAC_BYTES].copy_from_slice(&mac);
-        apply_key_stream(&self.keyed, purpose, binding, mac, &mut bytes[MAC_BYTES..]);
+        apply_key_stream(key, purpose, binding, mac, &mut bytes[MAC_BYTES..]);
         URL_SAFE_NO_PAD.encode(bytes)
-    }
-
-    pub(super) fn open(
-        &self,
-        purpose: SealPurpose,
-        binding: Binding<'_>,
-        bytes_max: usize,
-        text: &str,
-    ) -> Result<Vec<(WriterId, u64)>, SealError> {
-        if text.len() > bytes_max.div_ceil(3) * 4 {
-            return Err(SealError::TooLong);
-        }
-        let mut bytes = URL_SAFE_NO_PAD
-            .decode(text)
-            .map_err(|_| SealError::Alphabet)?;
-        let (&mut mac, body) = bytes
-            .split_first_chunk_mut::<MAC_BYTES>()
-            .ok_or(SealError::Length)?;
-        if !body.len().is_multiple_of(PAIR_BYTES) {
-            return Err(SealError::Length);
-        }
-
-        for key in std::iter::once(&self.keyed).chain(&*self.others) {
-            apply_key_stream(key, purpose, binding, mac, body);
-            let is_authentic = bool::from(self::mac(key, purpose, binding, body).ct_eq(&mac));
-            if is_authentic {
-                let (pairs, _) = body.as_chunks::<PAIR_BYTES>();
-                return Ok(pairs.iter().map(read_pair).collect());
-            }
-            // Restores the bytes for the next key.
-            apply_key_stream(key, purpose, binding, mac, body);
-        }
-        Err(SealError::Mac)
     }
 }
 
-/// Derives SipHash's 128-bit key from the whole key.
-fn keyed(key: &[u8; 32]) -> SipHasher24 {
-    let digest: [u8; 32] = Sha256::digest(key).into();
-    let mut half = [0; 16];
-    half.copy_from_slice(&digest[..16]);
-    SipHasher24::new_with_key(&half)
+pub(super) fn open(
+    keys: &[SipKey],
+    purpose: SealPurpose,
+    binding: Binding<'_>,
+    bytes_max: usize,
+    text: &str,
+) -> Result<Vec<(WriterId, u64)>, SealError> {
+    if text.len() > bytes_max.div_ceil(3) * 4 {
+        return Err(SealError::TooLong);
+    }
+    let mut bytes = URL_SAFE_NO_PAD
+        .decode(text)
+        .map_err(|_| SealError::Alphabet)?;
+    let (&mut mac, body) = bytes
+        .split_first_chunk_mut::<MAC_BYTES>()
+        .ok_or(SealError::Length)?;
+    if !body.len().is_multiple_of(PAIR_BYTES) {
+        return Err(SealError::Length);
+    }
+
+    for key in keys {
+        let key = &SipHasher24::new_with_key(key);
+        apply_key_stream(key, purpose, binding, mac, body);
+        let is_authentic = bool::from(self::mac(key, purpose, binding, body).ct_eq(&mac));
+        if is_authentic {
+            let (pairs, _) = body.as_chunks::<PAIR_BYTES>();
+            return Ok(pairs.iter().map(read_pair).collect());
+        }
+        // Restores the bytes for the next key.
+        apply_key_stream(key, purpose, binding, mac, body);
+    }
+    Err(SealError::Mac)
 }
 
 fn mac(
@@ -188,6 +205,12 @@ fn apply_key_stream(
 impl fmt::Debug for TokenKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TokenKey(secret)")
+    }
+}
+
+impl fmt::Debug for MarkerKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MarkerKeys(secret)")
     }
 }
 

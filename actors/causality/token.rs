@@ -1,6 +1,6 @@
 //! Causality tokens: the context of an item, sealed for that item.
 
-use super::seal::{Binding, SealError, SealPurpose, TokenKey};
+use super::seal::{Binding, SealError, SealPurpose, TokenKey, open};
 use super::{Context, Item};
 use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::{TOKEN_BYTES_MAX, TOKEN_WRITERS_MAX};
@@ -113,7 +113,13 @@ impl TokenKey {
             partition,
             sort_key: Some(sort_key),
         };
-        let mut pairs = self.open(SealPurpose::Token, binding, TOKEN_BYTES_MAX, token)?;
+        let mut pairs = open(
+            self.keys(SealPurpose::Token),
+            SealPurpose::Token,
+            binding,
+            TOKEN_BYTES_MAX,
+            token,
+        )?;
 
         // The count of expired values travels as a pair, but is no part of the context.
         let expired = match pairs.iter().position(|(writer, _)| *writer == EXPIRED) {

@@ -222,6 +222,10 @@ impl Engine {
             Arc::clone(replicas.router()),
             control.clone(),
         ));
+        actix_rt::spawn(adoption::after_comparisons(
+            Arc::clone(replicas.router()),
+            entropy.clone(),
+        ));
         actix_rt::spawn(quotas.keep_refreshing(replicas.clone()));
 
         // What the node serves to its peers.

@@ -9,7 +9,7 @@ use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_control::layout::ShardSet;
 use troupe_control::{Command, Control};
-use troupe_quorum::history::{self, HistoryQuery};
+use troupe_quorum::message::HistoryQuery;
 use troupe_quorum::router::Router;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,11 +33,13 @@ pub(crate) async fn revoke_unless_confirmed(router: &Router, control: &Control, 
     revoke_all(router, control, started).await;
 }
 
-/// Revokes all temporary credentials when a follower proves a rollback, unless that has been done
-/// since its stamp was issued. Never returns.
+/// Raises an alarm when a follower proves a rollback. Also revokes all temporary credentials, unless
+/// that has been done since its stamp was issued. Never returns.
 pub async fn revoke_after_rollbacks(router: Arc<Router>, control: Control) {
     loop {
         let stamp = router.history().next_rollback().await;
+        router.history().raise_rollback_alarm(&stamp).await;
+
         let now = router.shards().time().now().estimate;
         let snapshot = control.snapshot();
         let is_news = snapshot
@@ -79,7 +81,7 @@ async fn is_confirmed(router: &Router) -> bool {
     drop(layout);
 
     for _ in 0..CONFIRMATION_ATTEMPTS {
-        let answers = replicas.iter().map(|it| history::ask(router, *it, &query));
+        let answers = replicas.iter().map(|it| router.history_of(*it, &query));
         let answers = join_all(answers).await;
         for answer in answers
             .iter()

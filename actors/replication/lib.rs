@@ -4,6 +4,7 @@
 //! [`Replicas`] serves the requests of this node, and [`ReplicaService`] those of other nodes.
 //! [`quota`] reserves room for writes, by the counts of `totals`.
 
+mod origins;
 mod peer_reads;
 pub mod quota;
 mod replicas;
@@ -12,6 +13,7 @@ mod revocations;
 mod service;
 mod totals;
 
+pub use origins::{BackupHistory, ClusterHistory, Origin};
 pub use replicas::{ReplaceRowError, Replicas};
 pub use revocation_cache::UserRevocations;
 pub use revocations::item_of as item_of_revocations;

@@ -439,7 +439,7 @@ impl Replicas {
 
     /// See [`fresh_stamp`].
     pub async fn stamp(&self, partition: &Partition) -> Result<HistoryStamp, ReadError> {
-        fresh_stamp(self.router(), partition.shard()).await
+        fresh_stamp(self.router(), [partition.shard()].into_iter().collect()).await
     }
 
     /// See [`ReadSetSubscription::new`].

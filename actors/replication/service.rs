@@ -16,7 +16,6 @@ use troupe_base::limits::SIGNAL_RETRY_MS;
 use troupe_causality::SeenMarker;
 use troupe_control::layout::LayoutLag;
 use troupe_polls::bucket_watch::subscribe_to_log;
-use troupe_quorum::history;
 use troupe_quorum::local_replica;
 use troupe_quorum::message::transaction::RequestOutcome;
 use troupe_quorum::message::{
@@ -168,7 +167,7 @@ impl Inner {
                 let has_succeeded = self.transactions.set_hold(&nodes, bucket, hold, is_held);
                 Ok(encode(&has_succeeded.await))
             }
-            Message::History(query) => Ok(encode(&history::answer(&self.router, &query))),
+            Message::History(query) => Ok(encode(&self.router.own_history(&query).await)),
             Message::OutcomeBytes { pool } => {
                 Ok(encode(&self.transactions.leaders.outcomes().bytes(pool)))
             }

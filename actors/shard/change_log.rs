@@ -171,6 +171,7 @@ impl ChangeLogs {
             | Write::PutRegister { .. }
             | Write::Outcomes { .. }
             | Write::PutControl { .. }
+            | Write::EmptyChange
             | Write::PutAdoptedHistory(_)
             | Write::RaiseFormat(_)
             | Write::Recount { .. }

@@ -1485,6 +1485,7 @@ impl Overlay {
                 | Write::PutRegister { .. }
                 | Write::Outcomes { .. }
                 | Write::PutControl { .. }
+                | Write::EmptyChange
                 | Write::PutAdoptedHistory(_)
                 | Write::RaiseFormat(_)
                 | Write::Recount { .. }

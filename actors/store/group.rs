@@ -31,9 +31,9 @@ pub(crate) struct Group<'w> {
     pub(crate) format: Option<FormatVersion>,
     /// Whether any write grows the store.
     pub(crate) grows: bool,
-    /// Whether a follower could see a change. It sees neither the notes of backups, nor that a
-    /// tombstone is collected.
-    pub(crate) puts_items: bool,
+    /// Whether it gets a position in the history. The notes of backups and the collection of a
+    /// tombstone need none, because no follower sees them.
+    pub(crate) is_change: bool,
     /// See [`Write::PutAdoptedHistory`].
     pub(crate) adopted_history: Option<&'w [u8]>,
 }
@@ -85,7 +85,7 @@ impl<'w> Group<'w> {
             control: BTreeMap::new(),
             schedule: BTreeMap::new(),
             format: None,
-            puts_items: false,
+            is_change: false,
             adopted_history: None,
             grows: false,
         };
@@ -104,7 +104,7 @@ impl<'w> Group<'w> {
                     schedule,
                     ..
                 } => {
-                    group.puts_items |= partition.bucket != crate::BACKUP_NOTES;
+                    group.is_change |= partition.bucket != crate::BACKUP_NOTES;
                     group.reschedule(partition, sort_key, schedule);
                     let change = ItemChange::new(
                         partition,
@@ -128,6 +128,7 @@ impl<'w> Group<'w> {
                 Write::Recount { partition, delta } => recounts.push((partition, *delta)),
                 Write::Rebuild { shard, unnamed } => _ = group.rebuilds.insert(*shard, unnamed),
                 Write::PutAdoptedHistory(content) => group.adopted_history = Some(content),
+                Write::EmptyChange => group.is_change = true,
                 Write::RaiseFormat(version) => group.format = group.format.max(Some(*version)),
                 Write::PutShardMeta { shard, meta } => {
                     group.shards.insert(*shard, meta);

@@ -197,6 +197,8 @@ pub enum Write {
     RaiseFormat(FormatVersion),
     /// Replaces the record of what this node vouches for beyond its own timelines.
     PutAdoptedHistory(Vec<u8>),
+    /// Gives the commit the next position of the history, although no item changes.
+    EmptyChange,
     /// Replaces a row of the control plane.
     PutControl {
         key: Vec<u8>,
@@ -264,6 +266,7 @@ impl Write {
             | Write::PutShardMeta { .. }
             | Write::Recount { .. }
             | Write::PutAdoptedHistory(_)
+            | Write::EmptyChange
             | Write::RaiseFormat(_)
             | Write::Rebuild { .. } => false,
         }
@@ -287,6 +290,7 @@ impl Write {
                 16 * (meta.writers.len() + meta.clock.pairs().len())
             }
             Write::PutAdoptedHistory(content) => content.len(),
+            Write::EmptyChange => 0,
             Write::RaiseFormat(version) => size_of_val(version),
             Write::PutRegister { register, .. } => register.len(),
             Write::Outcomes { added, purged, .. } => added.bytes() + size_of_val(&purged[..]),

@@ -133,8 +133,7 @@ impl Timelines {
             timeline: *timeline,
             position: state.last.position + 1,
         };
-        let is_change = group.puts_items || group.adopted_history.is_some();
-        (is_change || next.position == 1).then_some(next)
+        (group.is_change || next.position == 1).then_some(next)
     }
 
     /// Runs a commit whose rows become visible as they become durable. Its change can be recorded
@@ -196,7 +195,7 @@ mod tests {
     use troupe_base::clock::{WallMs, simulate_clocks};
 
     fn commit(timelines: &Timelines) -> StoreChange {
-        let writes = [Write::PutAdoptedHistory(Vec::new())];
+        let writes = [Write::EmptyChange];
         let group = Group::of(&mut writes.iter()).unwrap();
         let change = timelines.next_change(&group).unwrap();
         timelines.committed(change);

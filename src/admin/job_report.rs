@@ -165,6 +165,7 @@ finding_kinds! {
         LinkBroken = "link_broken",
         LayoutWithdrawn = "layout_withdrawn",
         DataLoss = "data_loss",
+        RolledBack = "rolled_back",
         OtherConfiguration = "other_configuration",
         ClockOff = "clock_off",
         DiskLow = "disk_low",

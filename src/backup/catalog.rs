@@ -7,9 +7,11 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use troupe_base::ids::{BucketId, PartitionKey};
+use troupe_causality::MarkerKeys;
 use troupe_control::{
     AccessKey, Bucket, ControlSnapshot, CorsRule, Imported, Limits, Permissions, Prefixes, Quotas,
 };
+use troupe_quorum::message::HistoryEntry;
 
 /// Every backup lists all buckets and keys, also one that holds the items of only some buckets. So
 /// each shows what access was withdrawn before it.
@@ -17,6 +19,10 @@ use troupe_control::{
 pub(crate) struct Catalog {
     pub(crate) buckets: Vec<BucketEntry>,
     pub(crate) keys: Vec<KeyEntry>,
+    /// A secret. With it, a restored cluster reads the stamps that this one has issued.
+    pub(crate) marker_keys: Option<MarkerKeys>,
+    /// See [`troupe_replication::ClusterHistory`]. The manifest has the rest.
+    pub(crate) past_history: Vec<HistoryEntry>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +76,8 @@ impl Catalog {
                 .map(|bucket| BucketEntry::of(control, bucket))
                 .collect(),
             keys: control.keys().into_iter().map(key).collect(),
+            marker_keys: with_secrets.then(|| control.token_key.marker_keys().clone()),
+            past_history: Vec::new(),
         }
     }
 

@@ -924,6 +924,12 @@ fn data_loss(engine: &Engine) -> JobReport {
         );
         report.findings.push(FindingKind::DataLoss.found(text));
     }
+    if engine.replicas.router().history().has_rollback_alarm() {
+        let text = "a client has seen a newer state than the store has, so the store was rolled \
+                    back, or the client has used a copy of it: check for missing writes, and for \
+                    keys and permissions that are back";
+        report.findings.push(FindingKind::RolledBack.found(text));
+    }
     report
 }
 

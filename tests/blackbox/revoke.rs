@@ -205,5 +205,8 @@ fn a_follower_proves_a_rollback_in_place_and_users_are_signed_out_once() {
         show_marker();
         read(&node, renewed).expect(404);
     }
-    assert_eq!(node.log().matches("the store was rolled back").count(), 1);
+    assert_eq!(
+        node.log().matches("the store was rolled back: all").count(),
+        1
+    );
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use troupe_harness::events::Follower;
 use troupe_harness::{Home, Node, check_error, wait_for_text, wait_until};
 
 /// Runs `troupe meta snapshot` and returns the snapshot's path.
@@ -177,6 +178,51 @@ fn a_restore_that_undoes_only_a_followers_own_write_is_reported_by_that_writes_s
     let node = Node::dev_in(home, &[]);
     assert!(!is_lost(&node, &id));
     assert!(is_lost(&node, &stamped));
+
+    // Regression: the stamps beyond the limit were ignored.
+    let (stamp, position) = id.split_once('.').unwrap();
+    let with_many_parts = format!("{stamp}{}.{stamped}", format!(".{position}").repeat(256));
+    for too_long in [with_many_parts, "a".repeat(65 << 10)] {
+        let client = node.client();
+        let body = json!({ "partitions": ["pk"], "lastEventId": too_long });
+        let watch = client.request("POST", None, &[("watch", "")]);
+        check_error(
+            &client.call(watch.with_body(body.to_string())),
+            400,
+            "InvalidRequest",
+        );
+    }
+}
+
+#[test]
+fn a_rollback_of_another_users_write_only_expires_an_idle_watch_and_is_a_finding() {
+    let queries = [[("partitions", r#"["ann"]"#)], [("prefix", "ann")]];
+    let node = Node::dev();
+    node.client().write("ann", "note", None, "old");
+    let mut followers = queries.map(|query| node.client().watch(&query));
+    for follower in &mut followers {
+        follower.until("ready");
+    }
+    let resume = |node: &Node, (follower, query): (Follower, [_; 1])| {
+        let mut follower = follower.resume(&node.client(), &query, || {});
+        follower.until("ready");
+        (follower, query)
+    };
+
+    let snapshot = take(&node);
+    node.client().write("bob", "note", None, "lost");
+    let idle = followers.into_iter().zip(queries);
+    let idle: Vec<_> = idle.map(|it| resume(&node, it)).collect();
+
+    let home = node.kill();
+    restore(&home, &snapshot);
+    let node = Node::dev_in(home, &[]);
+    for follower in idle {
+        assert_eq!(resume(&node, follower).0.reasons, ["expired"]);
+    }
+    troupe_harness::wait_for_text("the store was rolled back", || {
+        node.cli.try_run(&["alarms"]).text()
+    });
 }
 
 #[test]

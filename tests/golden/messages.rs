@@ -67,7 +67,7 @@ fn formats_of(subsystem: Subsystem) -> Vec<Format> {
             binary::<message::PartitionsAnswer<'_>>("partitions answer"),
             binary::<message::SubscribeAnswer>("subscribe answer"),
             binary::<message::ChangesAnswer<'_>>("changes answer"),
-            binary::<troupe_quorum::history::HistoryAnswer>("history answer"),
+            binary::<troupe_quorum::message::HistoryAnswer>("history answer"),
             binary::<message::ChangedKeysAnswer<'_>>("changed keys answer"),
             binary::<message::RegisterAnswer>("register answer"),
             binary::<message::transaction::RequestOutcome>("outcome"),

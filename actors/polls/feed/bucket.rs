@@ -19,7 +19,7 @@ use troupe_base::limits::{
 };
 use troupe_base::mutation;
 use troupe_base::process::used_shards;
-use troupe_causality::{HistoryStamp, SeenMarker};
+use troupe_causality::{Frontier, HistoryStamp, SeenMarker};
 use troupe_control::layout::ShardSet;
 use troupe_quorum::ReadError;
 use troupe_quorum::index::{IndexEntry, IndexPages};
@@ -149,9 +149,9 @@ impl BucketFeed {
         let shards: ShardSet = used_shards().into_iter().collect();
         let mut stamps = StampKeeper::new(&router, shards);
         if let Some(stamp) = &stamp
-            && !stamp.changes.is_empty()
+            && stamp.read != Frontier::default()
         {
-            stamps.add(shards, stamp);
+            stamps.add(shards, std::slice::from_ref(stamp));
         }
 
         mutation!(ListingNotResumed => let listed_upto = None);
@@ -242,13 +242,16 @@ impl BucketFeed {
 
     /// A loss leaves no entry in a log, so the stamp is checked at each step, even without items.
     async fn check_stamp(&mut self, step: &WatchStep) -> Result<(), ReadError> {
-        let holds_nothing = self.stamp.as_ref().is_none_or(|it| it.changes.is_empty());
+        let holds_nothing = self
+            .stamp
+            .as_ref()
+            .is_none_or(|it| it.read == Frontier::default());
         if holds_nothing {
             // It can lose nothing, but all its values may be hidden by a clock that is ahead.
             if *step == WatchStep::Reset {
                 self.stamp = Some(HistoryStamp {
-                    changes: Vec::new(),
-                    needed: 0,
+                    read: Frontier::default(),
+                    idle_since: None,
                     issued: self.router.shards().time().now().earliest,
                 });
             }
@@ -262,6 +265,9 @@ impl BucketFeed {
             self.checked_logs = logs;
         }
 
+        if *step == WatchStep::Reset {
+            self.stamps.advance_next_time();
+        }
         let renewed = self.stamps.renew().await;
         // The watch has moved its cursors for a reset that the client does not get now.
         if renewed.is_err() && *step == WatchStep::Reset {
@@ -498,8 +504,12 @@ impl Feed for BucketFeed {
             outcome = outcome.map(|_| false);
         }
 
+        if let Some(error) = self.stamps.take_gaps().error() {
+            self.next_reset = ResetReason::Expired;
+            outcome = Err(error.into());
+        }
         match outcome {
-            // An item of a log is gone: its tombstone was collected before the client received it.
+            // The store has gone back, or a logged tombstone was collected before it was sent.
             Err(ReadError::Poll(PollError::MarkerExpired)) => {
                 self.start_over();
                 Ok(false)

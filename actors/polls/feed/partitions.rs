@@ -14,7 +14,7 @@ use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
 use crate::poll::ReadSetSubscription;
 use crate::poll::core::Event;
 use crate::range_poll::{ChangePages, PagePart, is_from_the_future, marker_renewal};
-use crate::stamps::StampKeeper;
+use crate::stamps::{Gaps, StampKeeper};
 use futures_util::future::join_all;
 use std::cell::Cell;
 use std::pin::pin;
@@ -44,7 +44,8 @@ pub struct PartitionPosition {
     pub seen: SeenMarker,
     /// The marker of a read that has not ended, and the last key that it covers.
     pub unfinished: Option<(SeenMarker, Option<SortKey>)>,
-    /// Together they cover all that the client holds. It may bring several, and gets one back.
+    /// Together they cover all that the client holds. It may bring several, and gets one back. The
+    /// first came with `seen`.
     pub stamps: Vec<HistoryStamp>,
 }
 
@@ -88,6 +89,8 @@ struct WatchedPartition {
     readers: Vec<NodeId>,
     /// Whether it is read before the feed waits again.
     is_due: bool,
+    /// It is sent before anything else is read.
+    owed_reset: Option<ResetReason>,
     /// Its read, while it is due. Only that of the first such partition has emitted anything.
     reading: Option<Box<Reading>>,
 }
@@ -149,6 +152,7 @@ impl WatchedPartition {
         self.position.seen = SeenMarker::default().issued_at(now);
         self.position.unfinished = None;
         self.is_due = true;
+        self.owed_reset = None;
 
         // After an expiry the client holds its old copy until the listing has ended.
         if reason == ResetReason::Lost {
@@ -176,6 +180,7 @@ impl PartitionsFeed {
         let watched = |(partition, position): (Partition, PartitionPosition)| {
             let mut watched = WatchedPartition {
                 is_due: true,
+                owed_reset: None,
                 partition,
                 position,
                 subscribed: None,
@@ -197,9 +202,7 @@ impl PartitionsFeed {
         let mut stamps = StampKeeper::new(&router, shards.collect());
         for watched in &partitions {
             let shard = [watched.partition.shard()].into_iter().collect();
-            for stamp in &watched.position.stamps {
-                stamps.add(shard, stamp);
-            }
+            stamps.add(shard, &watched.position.stamps);
         }
 
         PartitionsFeed {
@@ -253,6 +256,9 @@ impl PartitionsFeed {
             marker,
         } = &mut *reading;
         let is_listing = self.partitions[at].position.stage == Stage::Listing;
+        if is_listing {
+            self.stamps.advance_next_time();
+        }
 
         let partitions = &mut self.partitions;
         let mut owes_stamp = false;
@@ -338,6 +344,7 @@ impl PartitionsFeed {
         let mut kept = Vec::new();
         let mut upto = None;
         while upto.is_none() {
+            self.stamps.advance_next_time();
             let mut on_part = |part: PagePart<'_>| match part {
                 PagePart::Stamp(stamp) => set_stamp(&mut self.partitions, stamp),
                 PagePart::Marker(_) => {}
@@ -392,17 +399,37 @@ impl PartitionsFeed {
         self.owes_position = true;
     }
 
-    /// Resets the partitions that the last check of the stamps has found lost.
-    fn reset_lost(&mut self, emit: EmitEvent<'_, PartitionPositions>) {
+    /// Has the partitions start over whose stamps have failed their check.
+    fn start_over(&mut self, gaps: &Gaps) {
         // A page that was read ahead may be from before the loss.
         self.drop_reads();
 
-        let lost = self.stamps.lost();
         for at in 0..self.partitions.len() {
-            let watched = &self.partitions[at];
-            if lost.contains(watched.partition.shard()) && !watched.position.stamps.is_empty() {
-                self.reset(Some(at), ResetReason::Lost, emit);
+            let watched = &mut self.partitions[at];
+            let shard = watched.partition.shard();
+            if watched.position.stamps.is_empty() {
+                continue;
             }
+
+            if gaps.lost.contains(shard) {
+                watched.owed_reset = Some(ResetReason::Lost);
+            } else if gaps.expired.contains(shard) {
+                // The store may have given the marker's positions to other changes.
+                watched.position.seen = SeenMarker::default();
+                watched.position.unfinished = None;
+                watched.is_due = true;
+                self.expire(at);
+            }
+        }
+    }
+
+    fn expire(&mut self, at: usize) {
+        if self.prunes {
+            self.partitions[at].position.stage = Stage::Pruning(None);
+            self.owes_ready = true;
+            self.owes_position = true;
+        } else {
+            self.partitions[at].owed_reset = Some(ResetReason::Expired);
         }
     }
 
@@ -465,6 +492,13 @@ impl Feed for PartitionsFeed {
             self.reset(None, ResetReason::New, emit);
         }
 
+        // Each reset carries the position of all partitions, so a page has only one.
+        let mut partitions = self.partitions.iter().enumerate();
+        if let Some((at, reason)) = partitions.find_map(|(at, it)| Some((at, it.owed_reset?))) {
+            self.reset(Some(at), reason, emit);
+            return Ok(false);
+        }
+
         // No commit signals that values are shown again.
         if self.first_due().is_none() {
             for watched in &mut self.partitions {
@@ -485,16 +519,11 @@ impl Feed for PartitionsFeed {
                 }
             };
 
-            match self.stamps.loss_before_expiry(done).await {
-                Err(ReadError::Poll(PollError::MarkerLost)) => self.reset_lost(emit),
-                Err(ReadError::Poll(PollError::MarkerExpired)) if self.prunes => {
-                    self.partitions[at].position.stage = Stage::Pruning(None);
-                    self.owes_ready = true;
-                    self.owes_position = true;
-                }
-                Err(ReadError::Poll(PollError::MarkerExpired)) => {
-                    self.reset(Some(at), ResetReason::Expired, emit);
-                }
+            let done = self.stamps.loss_before_expiry(done).await;
+            let gaps = self.stamps.take_gaps();
+            match done {
+                _ if gaps.error().is_some() => self.start_over(&gaps),
+                Err(ReadError::Poll(PollError::MarkerExpired)) => self.expire(at),
                 done => done?,
             }
         }

@@ -319,12 +319,16 @@ impl ChangePages {
 
                     let stamp = stamps.renew().await?;
                     let snapshot = shards.store().snapshot()?;
-                    emit(PagePart::Stamp(&stamps.with_own_progress(stamp)));
+                    let mut stamp = Some(stamps.with_own_progress(stamp));
 
                     // The marker comes first, but not from a read that has to be repeated.
                     let mut marker =
                         (!*has_emitted_marker).then_some(PagePart::Marker(&reader.marker));
                     let on_item = &mut |key: &str, item: &Item<'_>| {
+                        if let Some(mut stamp) = stamp.take() {
+                            stamps.advance(&mut stamp);
+                            emit(PagePart::Stamp(&stamp));
+                        }
                         marker.take().into_iter().for_each(&mut *emit);
                         rest.pass(key);
                         emit(PagePart::Item(key, item));
@@ -342,6 +346,7 @@ impl ChangePages {
                         on_item,
                     )?;
 
+                    stamp.iter().map(PagePart::Stamp).for_each(&mut *emit);
                     marker.into_iter().for_each(emit);
                     *has_emitted_marker = true;
                     return Ok(progress != ReadProgress::More);
@@ -373,13 +378,17 @@ impl ChangePages {
                         Some(page) => (*page)?,
                         None => Box::pin(quorum_page(router, partition, read, limits)).await?,
                     };
-                    let stamp = stamps.renew().await?;
+                    let mut stamp = stamps.renew().await?;
 
                     // A replica that has reconnected since its answer may have gone back. The
                     // stamp would then not cover the page, and its loss would never be reported.
                     let has_reconnected = |node| router.history().has_forgotten(node, *page_began);
                     if read.readers().into_iter().any(has_reconnected) {
                         return Err(ReadError::Unavailable);
+                    }
+
+                    if !page.items.is_empty() {
+                        stamps.advance(&mut stamp);
                     }
                     emit(PagePart::Stamp(&stamp));
 

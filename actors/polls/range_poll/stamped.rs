@@ -38,9 +38,7 @@ impl RangeChanges {
     ) -> Result<RangeChanges, ReadError> {
         let shards = [partition.shard()].into_iter().collect();
         let mut stamps = StampKeeper::new(router, shards);
-        if let Some(stamp) = seen.take_stamp() {
-            stamps.add(shards, &stamp);
-        }
+        stamps.add(shards, seen.take_stamp().as_slice());
 
         let pages = ChangePages::new(router, partition, range, seen).await;
         Ok(RangeChanges {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_causality::{HistoryStamp, StoreChange};
+use troupe_causality::{Frontier, StoreChange};
 use troupe_control::layout::{ReplicaSet, ShardSet};
 
 /// What the nodes that have answered say of their histories.
@@ -19,12 +19,12 @@ pub(super) struct Witness {
     pub(super) vouched: BTreeMap<StoreChange, ShardSet>,
 }
 
+/// Whether the store has what it had at the follower's last read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
     Contained,
-    /// The follower may hold the last copy of a change.
-    Lost,
-    /// Lost, and a majority of the replicas have gone back. Unlike `Lost`, a client cannot bring
+    Gone,
+    /// Gone, and a majority of the replicas have gone back. Unlike `Gone`, a client cannot bring
     /// this about by showing the stamp of other shards.
     RolledBack,
 }
@@ -42,7 +42,7 @@ impl Witness {
     }
 }
 
-/// [`HistoryStamp::needed`] for a stamp that names `named` replicas of `set`.
+/// [`Frontier::needed`] for a stamp that names `named` replicas of `set`.
 pub(super) fn needed(set: &ReplicaSet, named: usize) -> usize {
     (named + 1).saturating_sub(set.majority()).max(1)
 }
@@ -53,19 +53,27 @@ pub(super) fn has_quorum(shard: ShardIndex, set: &ReplicaSet, witnesses: &Witnes
     answers.filter(|it| it.complete.contains(shard)).count() >= set.read_quorum
 }
 
+/// Whether a replica of the read set `set` vouches for `change`. A future replica does not count: it
+/// has its rows a moment before it has the history that goes with them.
+pub(super) fn is_vouched(
+    change: StoreChange,
+    shard: ShardIndex,
+    set: &ReplicaSet,
+    witnesses: &Witnesses,
+) -> bool {
+    let mut readers = set.nodes.iter().filter_map(|node| witnesses.get(node));
+    readers.any(|it| it.vouches(change, shard))
+}
+
 /// The verdict on one shard, whose read set is `set`.
 pub(super) fn judge(
-    stamp: &HistoryStamp,
+    read: &Frontier,
     shard: ShardIndex,
     set: &ReplicaSet,
     witnesses: &Witnesses,
 ) -> Verdict {
-    // A future replica has its rows a moment before it has the history that goes with them.
-    let readers = || set.nodes.iter().filter_map(|node| witnesses.get(node));
-    let is_vouched = |change: StoreChange| readers().any(|it| it.vouches(change, shard));
-    let changes = stamp.changes.iter();
-    let vouched = changes.filter(|(_, change)| is_vouched(*change)).count();
-    let missing = usize::from(stamp.needed).saturating_sub(vouched);
+    let is_vouched = |change| is_vouched(change, shard, set, witnesses);
+    let missing = read.missing(is_vouched);
     if missing == 0 {
         return Verdict::Contained;
     }
@@ -74,7 +82,7 @@ pub(super) fn judge(
     let mut silent = 0;
     let mut lacking = Vec::new();
     for node in set.nodes.iter() {
-        let Some(change) = stamp.change_at(*node).filter(|it| !is_vouched(*it)) else {
+        let Some(change) = read.change_at(*node).filter(|it| !is_vouched(*it)) else {
             continue;
         };
         match witnesses.get(node) {
@@ -92,15 +100,14 @@ pub(super) fn judge(
     if lacking.len() >= set.majority() {
         Verdict::RolledBack
     } else {
-        Verdict::Lost
+        Verdict::Gone
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{Contained, Lost, RolledBack};
+    use super::Verdict::{Contained, Gone, RolledBack};
     use super::*;
-    use troupe_base::clock::WallMs;
     use troupe_causality::{NodeTag, Timeline};
     use troupe_control::layout::Consistency;
 
@@ -116,10 +123,9 @@ mod tests {
         let set = ReplicaSet::new(&nodes, Consistency::Consistent);
 
         let changes = named.bytes().map(|it| (NodeTag::of(node(it)), change(it)));
-        let stamp = HistoryStamp {
+        let read = Frontier {
             changes: changes.collect(),
             needed: needed(&set, named.len()).try_into().unwrap(),
-            issued: WallMs(0),
         };
         let witness = |answer: &str| {
             let shards = |letter| match answer.as_bytes()[2..].contains(&letter) {
@@ -134,7 +140,7 @@ mod tests {
             (node(answer.as_bytes()[0]), witness)
         };
         let witnesses = answers.split(' ').map(witness).collect();
-        judge(&stamp, ShardIndex::FIRST, &set, &witnesses)
+        judge(&read, ShardIndex::FIRST, &set, &witnesses)
     }
 
     #[test]
@@ -154,7 +160,7 @@ mod tests {
     #[test]
     fn a_replica_that_has_recovered_stands_in_for_an_absent_one_and_an_accepted_loss_does_not() {
         assert_eq!(verdict("abc", "abc", "a:bc b:b"), Contained);
-        assert_eq!(verdict("abc", "abc", "a: b:b"), Lost);
+        assert_eq!(verdict("abc", "abc", "a: b:b"), Gone);
     }
 
     #[test]
@@ -166,7 +172,7 @@ mod tests {
     #[test]
     fn new_replicas_vouch_for_the_old_ones_only_if_they_have_received_the_shard() {
         assert_eq!(verdict("def", "abc", "d:abc e:abc"), Contained);
-        assert_eq!(verdict("def", "abc", "d: e: f:"), Lost);
-        assert_eq!(verdict("a", "a", "a: d:a"), Lost, "`d` is not read yet");
+        assert_eq!(verdict("def", "abc", "d: e: f:"), Gone);
+        assert_eq!(verdict("a", "a", "a: d:a"), Gone, "`d` is not read yet");
     }
 }

@@ -6,16 +6,18 @@
 
 mod core;
 
-use self::core::{Verdict, Witness, Witnesses, has_quorum, judge, needed};
+use self::core::{Verdict, Witness, Witnesses, has_quorum, is_vouched, judge, needed};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::HISTORY_ENTRIES_MAX;
-use troupe_causality::{HistoryStamp, NodeTag, StoreChange};
+use troupe_base::mutation;
+use troupe_causality::{Frontier, HistoryStamp, NodeTag, StoreChange};
 use troupe_control::layout::{Layout, ReplicaSet, ShardSet};
 use troupe_quorum::ReadError;
-use troupe_quorum::history::{self, HeardMark, HistoryQuery};
+use troupe_quorum::history::HeardMark;
+use troupe_quorum::message::{HistoryPurpose, HistoryQuery};
 use troupe_quorum::router::Router;
 use troupe_shard::PollError;
 
@@ -26,12 +28,39 @@ pub struct StampKeeper {
     router: Arc<Router>,
     shards: ShardSet,
     /// What the follower holds, each for some shards. After a renewal it is one for all.
-    stamps: Vec<(ShardSet, HistoryStamp)>,
+    stamps: Vec<HeldStamp>,
     /// Earlier answers of peers may be from before a rollback.
     since: HeardMark,
     scope: Option<Scope>,
     must_ask: bool,
-    lost: ShardSet,
+    must_advance: bool,
+    gaps: Gaps,
+}
+
+struct HeldStamp {
+    stamp: HistoryStamp,
+    shards: ShardSet,
+    /// Those of them in which the follower resumes from the cursor that came with this stamp.
+    cursors: ShardSet,
+}
+
+/// The shards in which a follower cannot go on, because the store lacks what it had at a read.
+#[derive(Default)]
+pub(crate) struct Gaps {
+    /// The follower may hold the last copy of a change.
+    pub(crate) lost: ShardSet,
+    /// The store has all that the follower has received, but the cursor lies beyond that.
+    pub(crate) expired: ShardSet,
+}
+
+impl Gaps {
+    /// A loss outranks an expiry.
+    pub(crate) fn error(&self) -> Option<PollError> {
+        if !self.lost.is_empty() {
+            return Some(PollError::MarkerLost);
+        }
+        (!self.expired.is_empty()).then_some(PollError::MarkerExpired)
+    }
 }
 
 /// The replicas of the follower's shards, as of the last renewal. For a whole bucket it would take
@@ -42,19 +71,19 @@ struct Scope {
     nodes: Vec<NodeId>,
     /// Whether some shard is on its way to other nodes.
     is_moving: bool,
-    /// The number of nodes in the last stamp, and its [`HistoryStamp::needed`].
+    /// The number of nodes in the last stamp, and its [`Frontier::needed`].
     needed: Option<(usize, u8)>,
 }
 
-/// A stamp that covers all that was read from or written to `shard` before this call.
+/// A stamp that covers all that was read from or written to `shards` before this call.
 ///
 /// # Errors
 /// [`ReadError::Unavailable`].
 pub async fn fresh_stamp(
     router: &Arc<Router>,
-    shard: ShardIndex,
+    shards: ShardSet,
 ) -> Result<HistoryStamp, ReadError> {
-    let mut keeper = StampKeeper::new(router, [shard].into_iter().collect());
+    let mut keeper = StampKeeper::new(router, shards);
     keeper.ask_next_time();
     keeper.renew().await
 }
@@ -69,15 +98,28 @@ impl StampKeeper {
             since: router.history().mark(),
             scope: None,
             must_ask: false,
-            lost: ShardSet::default(),
+            must_advance: false,
+            gaps: Gaps::default(),
         }
     }
 
-    /// Adds a stamp that the follower has brought for some of its shards.
-    pub(crate) fn add(&mut self, shards: ShardSet, stamp: &HistoryStamp) {
-        match self.stamps.iter_mut().find(|(_, held)| held == stamp) {
-            Some((covered, _)) => covered.extend_with(&shards),
-            None => self.stamps.push((shards, stamp.clone())),
+    /// Adds the stamps that the follower has brought for some of its shards. The first came with its
+    /// cursor.
+    pub(crate) fn add(&mut self, shards: ShardSet, stamps: &[HistoryStamp]) {
+        let mut cursors = shards;
+        for stamp in stamps {
+            match self.stamps.iter_mut().find(|held| held.stamp == *stamp) {
+                Some(held) => {
+                    held.shards.extend_with(&shards);
+                    held.cursors.extend_with(&cursors);
+                }
+                None => self.stamps.push(HeldStamp {
+                    stamp: stamp.clone(),
+                    shards,
+                    cursors,
+                }),
+            }
+            cursors = ShardSet::default();
         }
     }
 
@@ -86,19 +128,39 @@ impl StampKeeper {
         self.must_ask = true;
     }
 
-    /// The shards that the last [`PollError::MarkerLost`] was about.
-    pub(crate) fn lost(&self) -> ShardSet {
-        self.lost
+    /// For the page of a listing, which shows deletions even if it has no item.
+    pub(crate) fn advance_next_time(&mut self) {
+        self.must_advance = true;
     }
 
-    /// Checks the follower's stamps, and returns one that also covers all that was read since. Call
+    /// Makes a stamp that was just renewed cover the items that are sent with it.
+    pub(crate) fn advance(&mut self, stamp: &mut HistoryStamp) {
+        stamp.idle_since = None;
+        self.hold(stamp);
+    }
+
+    /// What renewals have found. They fail until it is taken.
+    pub(crate) fn take_gaps(&mut self) -> Gaps {
+        std::mem::take(&mut self.gaps)
+    }
+
+    /// Checks the follower's stamps, and returns the one for a read that has found nothing. Call
     /// it after each read, before the follower gets anything of that read.
     ///
     /// # Errors
-    /// [`PollError::MarkerLost`], once for each loss. [`ReadError::Unavailable`].
+    /// That of the [`Gaps`]. [`ReadError::Unavailable`].
     pub(crate) async fn renew(&mut self) -> Result<HistoryStamp, ReadError> {
+        if let Some(error) = self.gaps.error() {
+            return Err(error.into());
+        }
+
         let layout = self.router.layout();
         let versions = (layout.oldest_live(), layout.version().number);
+        // What was heard of a former replica may be from before it handed its shards over.
+        self.must_ask |= self
+            .scope
+            .as_ref()
+            .is_some_and(|it| it.versions != versions);
         let known = self.scope.take().filter(|it| it.versions == versions);
         let mut scope = known.unwrap_or_else(|| self.scope_in(&layout));
 
@@ -112,21 +174,19 @@ impl StampKeeper {
             scope.needed = None;
         }
 
-        self.lost = ShardSet::default();
         if self.needs_witnesses(&layout, &scope, &heard) {
             // Boxed, so that a waiting follower does not carry the memory for it.
             heard = Box::pin(self.check(&layout, &scope)).await?;
         }
 
         let stamp = self.next_stamp(&layout, &mut scope, heard);
-        self.stamps = vec![(self.shards, stamp.clone())];
+        self.hold(&stamp);
         self.scope = Some(scope);
         self.must_ask = false;
-        if self.lost.is_empty() {
-            Ok(stamp)
-        } else {
-            Err(PollError::MarkerLost.into())
-        }
+        self.must_advance = false;
+        self.gaps
+            .error()
+            .map_or(Ok(stamp), |error| Err(error.into()))
     }
 
     /// Passes on the outcome of a read, but checks the stamps if its marker has expired. A follower
@@ -145,10 +205,37 @@ impl StampKeeper {
     pub(crate) fn with_own_progress(&self, mut stamp: HistoryStamp) -> HistoryStamp {
         let own = NodeTag::of(self.router.node());
         let last = self.router.shards().store().timelines().last_change();
-        for (_, change) in stamp.changes.iter_mut().filter(|(node, _)| *node == own) {
+        for (_, change) in stamp
+            .read
+            .changes
+            .iter_mut()
+            .filter(|(node, _)| *node == own)
+        {
             *change = last;
         }
         stamp
+    }
+
+    fn hold(&mut self, stamp: &HistoryStamp) {
+        self.stamps.clear();
+        self.add(self.shards, std::slice::from_ref(stamp));
+    }
+
+    /// A frontier of the follower's stamps that covers all that it holds, if there is one.
+    fn last_received(&self) -> Option<&Frontier> {
+        mutation!(IdleReadCountsAsReceived => return None);
+        if self.must_advance {
+            return None;
+        }
+
+        let is_last = |frontier: &&Frontier| {
+            let mut others = self.stamps.iter().map(|held| held.stamp.received());
+            others.all(|other| other == *frontier || frontier.continues(other))
+        };
+        let of_all_shards = self.stamps.iter().filter(|held| held.shards == self.shards);
+        of_all_shards
+            .map(|held| held.stamp.received())
+            .find(is_last)
     }
 
     fn scope_in(&self, layout: &Layout) -> Scope {
@@ -180,7 +267,7 @@ impl StampKeeper {
     /// The changes that the follower's stamps name for `node`.
     fn named(&self, node: NodeId) -> impl Iterator<Item = StoreChange> {
         let stamps = self.stamps.iter();
-        stamps.filter_map(move |(_, stamp)| stamp.change_at(node))
+        stamps.filter_map(move |held| held.stamp.read.change_at(node))
     }
 
     fn newest_named(&self, node: NodeId) -> Option<StoreChange> {
@@ -218,31 +305,42 @@ impl StampKeeper {
         }
 
         let is_replica = |tag: NodeTag| scope.nodes.iter().any(|node| NodeTag::of(*node) == tag);
-        let mut named = self.stamps.iter().flat_map(|(_, stamp)| &stamp.changes);
+        let names_replicas = |held: &HeldStamp| {
+            let read = &held.stamp.read;
+            *read != Frontier::GONE && read.changes.iter().all(|(tag, _)| is_replica(*tag))
+        };
         let is_heard = |set: &ReplicaSet| count_in(set, heard) >= set.read_quorum;
-        !named.all(|(tag, _)| is_replica(*tag)) || !self.write_sets(layout).all(is_heard)
+        !self.stamps.iter().all(names_replicas) || !self.write_sets(layout).all(is_heard)
     }
 
-    /// Asks the replicas, and sets `lost`. Returns the next stamp's changes of those that answer.
+    /// Asks the replicas, and sets `gaps`. Returns the next stamp's changes of those that answer.
     async fn check(&mut self, layout: &Layout, scope: &Scope) -> Result<LastChanges, ReadError> {
         let witnesses = self.ask(layout, scope).await;
         if !self.has_quorums(layout, &witnesses) {
             return Err(ReadError::Unavailable);
         }
 
-        let mut lost = ShardSet::default();
-        for (shard, stamp, verdict) in self.losses(layout, &witnesses) {
-            lost.insert(shard);
+        let losses = self.losses(layout, &witnesses);
+        let mut gaps = Gaps::default();
+        for &(shard, held, verdict) in &losses {
             if verdict == Verdict::RolledBack {
-                self.router.history().report_rollback(stamp);
+                self.router.history().report_rollback(&held.stamp);
+            }
+
+            // Something is gone, so a silent replica no longer gets the benefit of the doubt.
+            let is_vouched = |change| is_vouched(change, shard, layout.read_set(shard), &witnesses);
+            if held.stamp.received().missing(is_vouched) > 0 {
+                gaps.lost.insert(shard);
+            } else if held.cursors.contains(shard) {
+                gaps.expired.insert(shard);
             }
         }
-        self.lost = lost;
 
         // The follower starts over. What an absent node may have lost must not count a second time.
-        if !lost.is_empty() {
+        if !losses.is_empty() {
             self.stamps.clear();
         }
+        self.gaps = gaps;
 
         // A replica that is recovering lacks what its old change stands for, so that one stays.
         let next_change = |(node, last): (NodeId, StoreChange)| {
@@ -265,18 +363,18 @@ impl StampKeeper {
 
     /// Asks all replicas. It gives up on a slow one only if the others show that nothing is lost.
     async fn ask(&self, layout: &Layout, scope: &Scope) -> Witnesses {
-        let named = self.stamps.iter().flat_map(|(_, stamp)| &stamp.changes);
-        let changes: BTreeSet<StoreChange> = named.map(|(_, change)| *change).collect();
+        let named = self.stamps.iter().flat_map(|held| held.stamp.changes());
+        let changes: BTreeSet<StoreChange> = named.collect();
         let query = &HistoryQuery {
             shards: self.shards,
             changes: changes.into_iter().take(HISTORY_ENTRIES_MAX).collect(),
-            wants_entries: false,
+            purpose: HistoryPurpose::Check,
         };
 
         let router = &*self.router;
         let nodes = router.nearest(&scope.nodes);
         let mut hedge_delay = std::pin::pin!(tokio::time::sleep(router.hedge_delay(&nodes)));
-        let ask = |node| async move { (node, history::ask(router, node, query).await) };
+        let ask = |node| async move { (node, router.history_of(node, query).await) };
         let mut pending: FuturesUnordered<_> = nodes.into_iter().map(ask).collect();
 
         let mut witnesses = Witnesses::new();
@@ -310,13 +408,13 @@ impl StampKeeper {
         &self,
         layout: &Layout,
         witnesses: &Witnesses,
-    ) -> Vec<(ShardIndex, &HistoryStamp, Verdict)> {
+    ) -> Vec<(ShardIndex, &HeldStamp, Verdict)> {
         let mut losses = Vec::new();
-        for (shards, stamp) in &self.stamps {
-            for shard in shards.indexes() {
-                let verdict = judge(stamp, shard, layout.read_set(shard), witnesses);
+        for held in &self.stamps {
+            for shard in held.shards.indexes() {
+                let verdict = judge(&held.stamp.read, shard, layout.read_set(shard), witnesses);
                 if verdict != Verdict::Contained {
-                    losses.push((shard, stamp, verdict));
+                    losses.push((shard, held, verdict));
                 }
             }
         }
@@ -336,7 +434,7 @@ impl StampKeeper {
         changes.extend(kept);
 
         let needed = match scope.needed {
-            Some((nodes, needed)) if nodes == changes.len() && self.lost.is_empty() => needed,
+            Some((nodes, needed)) if nodes == changes.len() && !self.stamps.is_empty() => needed,
             Some(_) | None => {
                 let of_set = |set| needed(set, count_in(set, &changes));
                 let least = self.write_sets(layout).map(of_set).min().unwrap_or(0);
@@ -347,8 +445,11 @@ impl StampKeeper {
 
         let tagged = |(node, change)| (NodeTag::of(node), change);
         HistoryStamp {
-            changes: changes.into_iter().map(tagged).collect(),
-            needed,
+            read: Frontier {
+                changes: changes.into_iter().map(tagged).collect(),
+                needed,
+            },
+            idle_since: self.last_received().cloned(),
             issued: self.router.shards().time().now().earliest,
         }
     }

@@ -3,19 +3,19 @@
 
 mod record;
 
-pub use record::HistoryEntry;
+pub use record::{merge_entries, vouched_shards};
 
-use crate::message::{Message, decode, encode};
-use crate::router::Router;
+use crate::message::{HistoryAnswer, HistoryEntry, HistoryPurpose, HistoryQuery, decode, encode};
 use record::AdoptedHistory;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
+use troupe_base::clock::lease_now;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::HISTORY_ENTRIES_MAX;
-use troupe_base::lock;
+use troupe_base::{lock, mutation};
 use troupe_causality::{HistoryStamp, StoreChange, Timeline};
 use troupe_control::layout::ShardSet;
 use troupe_shard::Shards;
@@ -23,30 +23,8 @@ use troupe_store::Write;
 use troupe_store::lane::{Owner, PersistError};
 use troupe_store::timelines::{StoreProgress, Timelines};
 
-/// The content of [`Message::History`].
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct HistoryQuery {
-    /// Of which shards the sender wants to know whether they are complete.
-    pub shards: ShardSet,
-    /// At most [`HISTORY_ENTRIES_MAX`].
-    pub changes: Vec<StoreChange>,
-    /// Whether the sender is going to adopt the history of `shards`.
-    pub wants_entries: bool,
-}
-
-/// The answer to a [`HistoryQuery`].
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct HistoryAnswer {
-    pub progress: StoreProgress,
-    /// Those of the query's shards in which the node counts towards a read.
-    pub complete: ShardSet,
-    /// For each of the query's changes, the shards for which the node vouches for it.
-    pub vouched: Vec<ShardSet>,
-    /// If they were wanted: the entries for the shards in `complete`, about the newest first.
-    pub entries: Vec<HistoryEntry>,
-    /// See [`History::set_unconfirmed_copy`].
-    pub is_unconfirmed_copy: bool,
-}
+/// How long a proven rollback is a finding: long enough for a daily check to see it.
+const ROLLBACK_ALARM: Duration = Duration::from_secs(24 * 3600);
 
 /// Orders what a node hears from its peers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -70,6 +48,8 @@ pub struct History {
     /// The newest stamp that proves a rollback, until it is handled.
     rollback_proof: Mutex<Option<HistoryStamp>>,
     rollback_proved: Notify,
+    /// When the last proof was reported to the operator.
+    rollback_alarm: Mutex<Option<Instant>>,
 }
 
 impl History {
@@ -87,6 +67,27 @@ impl History {
             received_for: AtomicU64::default(),
             rollback_proof: Mutex::default(),
             rollback_proved: Notify::new(),
+            rollback_alarm: Mutex::default(),
+        }
+    }
+
+    /// The answer of a node that counts towards reads in the shards `complete`.
+    pub(crate) async fn answer(&self, query: &HistoryQuery, complete: ShardSet) -> HistoryAnswer {
+        let entries = match query.purpose {
+            HistoryPurpose::Check => Vec::new(),
+            HistoryPurpose::Adoption | HistoryPurpose::HandOver => self.entries_for(&complete),
+        };
+        if query.purpose == HistoryPurpose::HandOver {
+            self.move_past_hand_over().await;
+        }
+
+        let vouched = query.changes.iter().map(|it| self.shards_with(*it));
+        HistoryAnswer {
+            progress: self.timelines().progress(),
+            complete,
+            vouched: vouched.collect(),
+            entries,
+            is_unconfirmed_copy: self.is_unconfirmed_copy.load(Ordering::Relaxed),
         }
     }
 
@@ -141,13 +142,24 @@ impl History {
         (last.position > 0).then_some(last)
     }
 
+    /// The shards for which this node vouches for `change`.
+    pub fn shards_with(&self, change: StoreChange) -> ShardSet {
+        let adopted = lock(&self.adopted);
+        let mut shards = adopted.shards_with(change);
+        if self.timelines().contains(change) {
+            shards.extend_with(&adopted.shards_owned_at(change.position));
+        }
+        shards
+    }
+
     /// Takes over what other nodes vouch for. This node must have been compared with each of them
     /// in the shards of its entries.
     ///
     /// # Errors
     /// [`PersistError`]. Nothing was adopted.
     pub async fn adopt(&self, histories: Vec<Vec<HistoryEntry>>) -> Result<(), PersistError> {
-        self.update(|adopted| adopted.adopt(histories)).await
+        // It is no change, or two idle replicas would adopt from each other for ever.
+        self.update(None, |adopted| adopted.adopt(histories)).await
     }
 
     /// Records that this node has only now received `shards`, for a layout version. What it knew of
@@ -159,8 +171,7 @@ impl History {
         if self.received_for.fetch_max(version, Ordering::Relaxed) < version {
             self.end_timeline();
         }
-        let upto = self.timelines().last_change().position;
-        self.update(|adopted| adopted.forget(shards, upto)).await
+        self.disown(shards).await
     }
 
     /// Vouches for nothing that has happened to `shards` so far, because rows are gone while the
@@ -170,8 +181,7 @@ impl History {
     /// [`PersistError`].
     pub async fn forget(&self, shards: &ShardSet) -> Result<(), PersistError> {
         self.end_timeline();
-        let upto = self.timelines().last_change().position;
-        self.update(|adopted| adopted.forget(shards, upto)).await
+        self.disown(shards).await
     }
 
     /// Sets whether this node runs on a copy of its store that may be a restore. Such a node cannot
@@ -183,7 +193,7 @@ impl History {
 
     /// Reports a stamp that proves a rollback.
     pub fn report_rollback(&self, stamp: &HistoryStamp) {
-        let is_handled = lock(&self.adopted).knows_rollback(stamp);
+        let is_handled = lock(&self.adopted).signed_out.has(stamp);
         let mut proof = lock(&self.rollback_proof);
         if !is_handled && proof.as_ref().is_none_or(|it| it.issued < stamp.issued) {
             *proof = Some(stamp.clone());
@@ -196,7 +206,7 @@ impl History {
         loop {
             self.rollback_proved.notified().await;
             let proof = lock(&self.rollback_proof).take();
-            if let Some(stamp) = proof.filter(|it| !lock(&self.adopted).knows_rollback(it)) {
+            if let Some(stamp) = proof.filter(|it| !lock(&self.adopted).signed_out.has(it)) {
                 return stamp;
             }
         }
@@ -207,7 +217,45 @@ impl History {
     /// # Errors
     /// [`PersistError`].
     pub async fn rollback_handled(&self, stamp: &HistoryStamp) -> Result<(), PersistError> {
-        self.update(|adopted| adopted.note_rollback(stamp)).await
+        self.update(None, |adopted| adopted.signed_out.add(stamp))
+            .await
+    }
+
+    /// Raises the alarm, once for the timelines of `stamp`.
+    pub async fn raise_rollback_alarm(&self, stamp: &HistoryStamp) {
+        if lock(&self.adopted).reported.has(stamp) {
+            return;
+        }
+        *lock(&self.rollback_alarm) = Some(lease_now());
+
+        // If that is not stored, the next proof raises the alarm again.
+        let _ = self
+            .update(None, |adopted| adopted.reported.add(stamp))
+            .await;
+    }
+
+    /// Whether this process has raised that alarm within the last day.
+    pub fn has_rollback_alarm(&self) -> bool {
+        lock(&self.rollback_alarm).is_some_and(|raised| lease_now() < raised + ROLLBACK_ALARM)
+    }
+
+    /// Later stamps still name this node, for its other shards. If they named the change that was
+    /// adopted, that would vouch for writes which this node has never had.
+    async fn move_past_hand_over(&self) {
+        mutation!(HandOverLeavesNoChange => return);
+
+        // The shards must be able to leave a disk that has failed.
+        let lane = self.shards.lane();
+        if !lane.is_stalled() {
+            let _ = lane.store(Owner::Repair, vec![Write::EmptyChange]).await;
+        }
+    }
+
+    /// Also makes a change that counts for `shards`, so that the next stamp can name one.
+    async fn disown(&self, shards: &ShardSet) -> Result<(), PersistError> {
+        let upto = self.timelines().last_change().position;
+        let forget = |adopted: &mut AdoptedHistory| adopted.forget(shards, upto);
+        self.update(Some(Write::EmptyChange), forget).await
     }
 
     /// A stamp of the running timeline is not checked. So it must end before anything is forgotten.
@@ -220,25 +268,21 @@ impl History {
         self.shards.store().timelines()
     }
 
-    async fn update(&self, change: impl FnOnce(&mut AdoptedHistory)) -> Result<(), PersistError> {
+    async fn update(
+        &self,
+        along: Option<Write>,
+        change: impl FnOnce(&mut AdoptedHistory),
+    ) -> Result<(), PersistError> {
         let _storing = self.storing.lock().await;
         let mut adopted = lock(&self.adopted).clone();
         change(&mut adopted);
 
-        let write = Write::PutAdoptedHistory(encode(&adopted));
+        let mut writes = vec![Write::PutAdoptedHistory(encode(&adopted))];
+        writes.extend(along);
         let lane = self.shards.lane();
-        lane.store(Owner::Repair, vec![write]).await?;
+        lane.store(Owner::Repair, writes).await?;
         *lock(&self.adopted) = adopted;
         Ok(())
-    }
-
-    fn shards_with(&self, change: StoreChange) -> ShardSet {
-        let adopted = lock(&self.adopted);
-        let mut shards = adopted.shards_with(change);
-        if self.timelines().contains(change) {
-            shards.extend_with(&adopted.shards_owned_at(change.position));
-        }
-        shards
     }
 
     fn entries_for(&self, shards: &ShardSet) -> Vec<HistoryEntry> {
@@ -251,40 +295,4 @@ impl History {
             .take(HISTORY_ENTRIES_MAX)
             .collect()
     }
-}
-
-/// This node's answer to a query.
-pub fn answer(router: &Router, query: &HistoryQuery) -> HistoryAnswer {
-    let history = router.history();
-    let layout = router.layout();
-    let is_complete = |shard: &_| {
-        let is_readable = router.shards().may_read(*shard) || router.is_sole(&layout, *shard);
-        is_readable && layout.is_holder(router.node(), *shard)
-    };
-    let complete = query.shards.indexes().filter(is_complete).collect();
-
-    let entries = match query.wants_entries {
-        true => history.entries_for(&complete),
-        false => Vec::new(),
-    };
-    let vouched = query.changes.iter().map(|it| history.shards_with(*it));
-    HistoryAnswer {
-        progress: history.timelines().progress(),
-        complete,
-        vouched: vouched.collect(),
-        entries,
-        is_unconfirmed_copy: history.is_unconfirmed_copy.load(Ordering::Relaxed),
-    }
-}
-
-/// Asks any node, also this one. `None` if it does not answer.
-pub async fn ask(router: &Router, node: NodeId, query: &HistoryQuery) -> Option<HistoryAnswer> {
-    if node == router.node() {
-        return Some(answer(router, query));
-    }
-
-    let body = router.ask(node, &Message::History(Box::new(query.clone())));
-    let answer: HistoryAnswer = decode(&body.await.ok()?).ok()?;
-    router.history().hear(node, answer.progress);
-    (answer.vouched.len() == query.changes.len()).then_some(answer)
 }

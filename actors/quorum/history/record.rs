@@ -1,15 +1,13 @@
 //! What a node vouches for beyond its store's own timelines. It is stored as postcard, with the
 //! fields in this order.
 
+use crate::message::HistoryEntry;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use troupe_base::ids::ShardIndex;
 use troupe_base::limits::HISTORY_ENTRIES_MAX;
 use troupe_causality::{HistoryStamp, StoreChange, Timeline};
 use troupe_control::layout::ShardSet;
-
-/// "Of these shards I have what that store had, up to this change of that timeline."
-pub type HistoryEntry = (StoreChange, ShardSet);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct AdoptedHistory {
@@ -18,8 +16,27 @@ pub(super) struct AdoptedHistory {
     /// Up to these positions, the store's own changes say nothing about these shards: it did not
     /// hold them yet, or has lost rows of them since.
     disowned_upto: BTreeMap<ShardIndex, u64>,
-    /// The timelines of the stamps for which this node has signed users out, the newest first.
-    rolled_back: Vec<Timeline>,
+    /// The rollbacks for which this node has raised an alarm.
+    pub(super) reported: KnownRollbacks,
+    /// Those for which it has also signed users out.
+    pub(super) signed_out: KnownRollbacks,
+}
+
+/// The timelines of stamps that have proved a rollback, the newest first.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct KnownRollbacks(Vec<Timeline>);
+
+impl KnownRollbacks {
+    pub(super) fn has(&self, stamp: &HistoryStamp) -> bool {
+        let mut changes = stamp.read.changes.iter();
+        changes.all(|(_, change)| self.0.contains(&change.timeline))
+    }
+
+    pub(super) fn add(&mut self, stamp: &HistoryStamp) {
+        let timelines = stamp.read.changes.iter().map(|(_, change)| change.timeline);
+        self.0.splice(..0, timelines);
+        self.0.truncate(HISTORY_ENTRIES_MAX);
+    }
 }
 
 impl AdoptedHistory {
@@ -29,13 +46,7 @@ impl AdoptedHistory {
 
     /// The shards for which another store's change was adopted.
     pub(super) fn shards_with(&self, change: StoreChange) -> ShardSet {
-        let mut shards = ShardSet::default();
-        for (end, more) in &self.entries {
-            if end.continues(change) {
-                shards.extend_with(more);
-            }
-        }
-        shards
+        vouched_shards(&self.entries, change)
     }
 
     /// The shards for which the store's own change at `position` counts.
@@ -43,18 +54,6 @@ impl AdoptedHistory {
         let disowned = self.disowned_upto.iter();
         let disowned = disowned.filter_map(|(shard, upto)| (position <= *upto).then_some(*shard));
         ShardSet::ALL.without(&disowned.collect())
-    }
-
-    /// Whether users were signed out for a stamp of the same timelines.
-    pub(super) fn knows_rollback(&self, stamp: &HistoryStamp) -> bool {
-        let mut changes = stamp.changes.iter();
-        changes.all(|(_, change)| self.rolled_back.contains(&change.timeline))
-    }
-
-    pub(super) fn note_rollback(&mut self, stamp: &HistoryStamp) {
-        let timelines = stamp.changes.iter().map(|(_, change)| change.timeline);
-        self.rolled_back.splice(..0, timelines);
-        self.rolled_back.truncate(HISTORY_ENTRIES_MAX);
     }
 
     /// Drops all that it says of `shards`, and the store's own changes up to the position `upto`.
@@ -67,35 +66,51 @@ impl AdoptedHistory {
         self.entries.retain(|(_, vouched)| !vouched.is_empty());
     }
 
-    /// Adds the histories of other nodes, each with its newest entry first. Beyond
-    /// [`HISTORY_ENTRIES_MAX`], the entries go that are furthest back in their lists.
-    pub(super) fn adopt(&mut self, histories: Vec<Vec<HistoryEntry>>) {
-        let mut merged: BTreeMap<StoreChange, (usize, ShardSet)> = BTreeMap::new();
-        let earlier = std::mem::take(&mut self.entries);
-        for history in histories.into_iter().chain([earlier]) {
-            for (rank, (end, shards)) in history.into_iter().enumerate() {
-                let entry = merged.entry(end).or_insert((rank, shards));
-                entry.0 = entry.0.min(rank);
-                entry.1.extend_with(&shards);
-            }
-        }
-
-        // A later end of a timeline makes an earlier one needless, for the shards that it covers.
-        let mut ranked = Vec::new();
-        let mut covered: BTreeMap<_, ShardSet> = BTreeMap::new();
-        for (end, (rank, shards)) in merged.into_iter().rev() {
-            let covered = covered.entry(end.timeline).or_default();
-            let rest = shards.without(covered);
-            covered.extend_with(&shards);
-            if !rest.is_empty() {
-                ranked.push((rank, (end, rest)));
-            }
-        }
-
-        ranked.sort_unstable();
-        ranked.truncate(HISTORY_ENTRIES_MAX);
-        self.entries = ranked.into_iter().map(|(_, entry)| entry).collect();
+    /// Adds the histories of other nodes.
+    pub(super) fn adopt(&mut self, mut histories: Vec<Vec<HistoryEntry>>) {
+        histories.push(std::mem::take(&mut self.entries));
+        self.entries = merge_entries(histories);
     }
+}
+
+/// The shards for which `entries` vouch for `change`.
+pub fn vouched_shards(entries: &[HistoryEntry], change: StoreChange) -> ShardSet {
+    let mut shards = ShardSet::default();
+    for (end, more) in entries {
+        if end.continues(change) {
+            shards.extend_with(more);
+        }
+    }
+    shards
+}
+
+/// Joins histories, each with its newest entry first. Beyond [`HISTORY_ENTRIES_MAX`], the entries
+/// go that are furthest back in their lists.
+pub fn merge_entries(histories: Vec<Vec<HistoryEntry>>) -> Vec<HistoryEntry> {
+    let mut merged: BTreeMap<StoreChange, (usize, ShardSet)> = BTreeMap::new();
+    for history in histories {
+        for (rank, (end, shards)) in history.into_iter().enumerate() {
+            let entry = merged.entry(end).or_insert((rank, shards));
+            entry.0 = entry.0.min(rank);
+            entry.1.extend_with(&shards);
+        }
+    }
+
+    // A later end of a timeline makes an earlier one needless, for the shards that it covers.
+    let mut ranked = Vec::new();
+    let mut covered: BTreeMap<_, ShardSet> = BTreeMap::new();
+    for (end, (rank, shards)) in merged.into_iter().rev() {
+        let covered = covered.entry(end.timeline).or_default();
+        let rest = shards.without(covered);
+        covered.extend_with(&shards);
+        if !rest.is_empty() {
+            ranked.push((rank, (end, rest)));
+        }
+    }
+
+    ranked.sort_unstable();
+    ranked.truncate(HISTORY_ENTRIES_MAX);
+    ranked.into_iter().map(|(_, entry)| entry).collect()
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@
 //! against the same limits as client requests.
 
 mod answer;
+mod history;
 mod job_key;
 mod selection;
 #[cfg(test)]
@@ -25,12 +26,12 @@ pub use answer::{
     ChangedKeysAnswer, ChangesAnswer, DigestAnswer, PageAnswer, PageRows, PartitionRow,
     PartitionsAnswer, StateAnswer, SubscribeAnswer, WireClock, WireItem, WireSince, WireState,
 };
+pub use history::{HistoryAnswer, HistoryEntry, HistoryPurpose, HistoryQuery};
 pub use selection::{WireQuery, WireRange, WireSelection};
 pub use wire_transaction::WireTransaction;
 pub use write::{WireWrite, WriteAnswer, Written};
 
 use self::transaction::{OutcomePool, RequestOutcome};
-use crate::history::HistoryQuery;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey, WriterId};
@@ -235,7 +236,7 @@ pub enum Message<'a> {
         /// The receiver's calls of [`Message::Transact`] that it decides, and their answers.
         outcomes: Vec<(u64, RequestOutcome)>,
     },
-    /// Asks what the receiver vouches for. Answered by a [`crate::history::HistoryAnswer`].
+    /// Asks what the receiver vouches for. Answered by a [`HistoryAnswer`].
     History(Box<HistoryQuery>),
 }
 

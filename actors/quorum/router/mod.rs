@@ -8,7 +8,7 @@ pub use self::calls::{Calls, OutgoingCall};
 
 use self::signals::RemoteSubscriptions;
 use crate::history::History;
-use crate::message::Message;
+use crate::message::{HistoryAnswer, HistoryQuery, Message, decode};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -85,6 +85,31 @@ impl Router {
 
     pub fn history(&self) -> &Arc<History> {
         &self.history
+    }
+
+    /// What this node vouches for.
+    pub async fn own_history(&self, query: &HistoryQuery) -> HistoryAnswer {
+        let layout = self.layout();
+        let is_complete = |shard: &_| {
+            let is_readable = self.shards().may_read(*shard) || self.is_sole(&layout, *shard);
+            is_readable && layout.is_holder(self.node(), *shard)
+        };
+        let complete = query.shards.indexes().filter(is_complete).collect();
+        drop(layout);
+
+        self.history().answer(query, complete).await
+    }
+
+    /// What any node vouches for, also this one. `None` if it does not answer.
+    pub async fn history_of(&self, node: NodeId, query: &HistoryQuery) -> Option<HistoryAnswer> {
+        if node == self.node() {
+            return Some(self.own_history(query).await);
+        }
+
+        let body = self.ask(node, &Message::History(Box::new(query.clone())));
+        let answer: HistoryAnswer = decode(&body.await.ok()?).ok()?;
+        self.history().hear(node, answer.progress);
+        (answer.vouched.len() == query.changes.len()).then_some(answer)
     }
 
     pub fn calls(&self) -> &Calls {

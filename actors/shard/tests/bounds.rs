@@ -234,6 +234,7 @@ fn a_new_state_is_encoded_once_for_the_lane_and_all_peers() {
         | Write::PutRegister { .. }
         | Write::Outcomes { .. }
         | Write::PutControl { .. }
+        | Write::EmptyChange
         | Write::PutAdoptedHistory(_)
         | Write::RaiseFormat(_)
         | Write::Recount { .. }

@@ -58,6 +58,7 @@ impl Store for Stalling {
             | Write::PutRegister { .. }
             | Write::Outcomes { .. }
             | Write::PutControl { .. }
+            | Write::EmptyChange
             | Write::PutAdoptedHistory(_)
             | Write::RaiseFormat(_)
             | Write::Recount { .. }

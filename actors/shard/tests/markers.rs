@@ -99,6 +99,7 @@ impl Replica {
                     | Write::PutRegister { .. }
                     | Write::Outcomes { .. }
                     | Write::PutControl { .. }
+                    | Write::EmptyChange
                     | Write::PutAdoptedHistory(_)
                     | Write::RaiseFormat(_)
                     | Write::Recount { .. }

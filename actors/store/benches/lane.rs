@@ -259,6 +259,7 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
             | Write::Outcomes { .. }
             | Write::PutControl { .. }
             | Write::PutAdoptedHistory(_)
+            | Write::EmptyChange
             | Write::RaiseFormat(_)
             | Write::Recount { .. }
             | Write::Rebuild { .. } => None,

@@ -44,6 +44,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::ids::{BucketId, ClusterId, NodeId};
 use troupe_base::limits::CLOCK_CORRECTION_MS_MAX;
+use troupe_replication::ClusterHistory;
 
 #[derive(Clone, Default)]
 pub struct BackupOptions {
@@ -378,6 +379,13 @@ impl RunState<'_> {
             .is_none_or(|settled| began >= settled + interval);
         let is_due = has_interval_passed && (may_omit || self.buckets.values().all(is_ready));
 
+        // Read after the items, the history would vouch for writes that the backup lacks.
+        let history = if is_due && self.run.has_secrets() {
+            cluster.ask(Request::History).await?
+        } else {
+            ClusterHistory::default()
+        };
+
         let rounds = self.buckets.iter_mut().map(async |(id, bucket)| {
             let (is_settled, bytes) = bucket
                 .follow(cluster, &self.writer, is_due && is_ready(bucket))
@@ -393,7 +401,7 @@ impl RunState<'_> {
         let mut backup = None;
         if is_due && settled.len() == ids.len() {
             backup = Some(
-                self.complete(catalog, &settled, BackupTime(now_ms), began)
+                self.complete(catalog, history, &settled, BackupTime(now_ms), began)
                     .await?,
             );
             self.all_settled = began;
@@ -406,7 +414,7 @@ impl RunState<'_> {
         } else {
             self.report_setbacks(&catalog)?;
             if may_omit && !settled.is_empty() {
-                self.complete(catalog, &settled, BackupTime(now_ms), began)
+                self.complete(catalog, history, &settled, BackupTime(now_ms), began)
                     .await?;
             }
         }
@@ -489,6 +497,7 @@ impl RunState<'_> {
     async fn complete(
         &mut self,
         mut catalog: Catalog,
+        history: ClusterHistory,
         ids: &[BucketId],
         complete_until: BackupTime,
         began: Instant,
@@ -516,10 +525,12 @@ impl RunState<'_> {
         if !contents.is_whole {
             catalog.narrow_secrets_to(ids);
         }
+        catalog.past_history = history.past;
         let followed = contents.buckets.keys().map(|id| self.followed(*id));
         let mut body = ManifestBody {
             noted: last.map_or(0, |last| last.body.noted),
             buckets: followed.collect(),
+            current_history: history.current,
         };
 
         // A backup continues the span of the last one unless it is late, or differs in its
@@ -564,7 +575,7 @@ impl RunState<'_> {
         } = contents;
 
         // While nothing changes, a manifest is written only as a heartbeat.
-        let is_idle = is_known && in_span.is_some_and(|last| last.body.buckets == body.buckets);
+        let is_idle = is_known && in_span.is_some_and(|last| last.body == body);
         let is_heartbeat_due = last.is_some_and(|last| time.since(last.manifest.time) >= HEARTBEAT);
         if !is_idle || is_heartbeat_due {
             self.publish(manifest, &mut body, is_idle).await?;

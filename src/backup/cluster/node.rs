@@ -159,6 +159,11 @@ impl BackupService {
                 timeout(NOTE_PATIENCE, self.note(*run, *number)).await,
                 Ok(Ok(()))
             )),
+            Request::History => encode(&replicas.history().await?),
+            Request::SetOrigin(bucket, backup) => {
+                replicas.set_origin(*bucket, backup.clone()).await?;
+                encode(&())
+            }
             Request::Noted(run) => encode(&self.noted(*run).await?),
         })
     }

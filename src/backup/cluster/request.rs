@@ -13,9 +13,10 @@ use crate::repository::names::RunId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
+use troupe_replication::BackupHistory;
 use troupe_shard::LogPosition;
 
-const VERSION: u8 = 5;
+const VERSION: u8 = 6;
 
 /// A request of a backup or a restore. It is safe to repeat.
 pub struct BackupRequest(pub(crate) Request);
@@ -80,6 +81,10 @@ pub(crate) enum Request {
     Noted(RunId),
     /// The ids of the keys that were deleted in this cluster: `BTreeSet<String>`.
     DeletedKeys,
+    /// Answered by a [`troupe_replication::ClusterHistory`].
+    History,
+    /// See [`troupe_replication::Replicas::set_origin`]. Answered by `()`.
+    SetOrigin(BucketId, BackupHistory),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -186,6 +191,7 @@ impl BackupRequest {
             | Request::Hold { .. }
             | Request::FormerGrants(_)
             | Request::DeletedKeys
+            | Request::History
             | Request::Note { .. }
             | Request::Noted(_)
             | Request::Release { .. } => false,
@@ -193,6 +199,7 @@ impl BackupRequest {
             Request::CreateBucket(_)
             | Request::CreateKey(_)
             | Request::RestrictKey { .. }
+            | Request::SetOrigin(..)
             | Request::Configure(_) => true,
         }
     }
@@ -217,6 +224,7 @@ impl BackupRequest {
             | Request::Hold { .. }
             | Request::Release { .. }
             | Request::Note { .. }
+            | Request::History
             | Request::Noted(_) => return None,
             Request::Describe { with_secrets: true } => {
                 "read all buckets and keys, with secrets".to_owned()
@@ -241,6 +249,7 @@ impl BackupRequest {
                 format!("restore {} items of bucket {bucket}", records.len())
             }
             Request::FormerGrants(bucket) => format!("read the grants of bucket {}", bucket.id),
+            Request::SetOrigin(bucket, _) => format!("restore the history of bucket {bucket}"),
             Request::DeletedKeys => "list the deleted keys".to_owned(),
             Request::CreateBucket(bucket) => format!("create bucket {bucket}"),
             Request::CreateKey(key) => format!("create key {}", key.id),

@@ -100,15 +100,7 @@ pub(super) async fn store(replicas: &Replicas, writes: Vec<ItemWrite>) -> Result
         .await;
     match outcomes.into_iter().find_map(Result::err) {
         None => Ok(()),
-        Some(error)
-            if error.class() == WriteErrorClass::CallerFault
-                || matches!(error, WriteError::InsufficientStorage(_)) =>
-        {
-            Err(BackupError::Refused(format!(
-                "the restore has stopped at a write that was refused ({error}). Raise that limit, and run the command again"
-            )))
-        }
-        Some(error) => Err(BackupError::Unavailable(error.to_string())),
+        Some(error) => Err(error.into()),
     }
 }
 
@@ -211,6 +203,20 @@ impl PartitionPlan<'_> {
                     Value::until(value.bytes.into(), expiry)
                 }),
             }));
+    }
+}
+
+impl From<WriteError> for BackupError {
+    fn from(error: WriteError) -> BackupError {
+        if error.class() == WriteErrorClass::CallerFault
+            || matches!(error, WriteError::InsufficientStorage(_))
+        {
+            BackupError::Refused(format!(
+                "the restore has stopped at a write that was refused ({error}). Raise that limit, and run the command again"
+            ))
+        } else {
+            BackupError::Unavailable(error.to_string())
+        }
     }
 }
 

@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use troupe_base::ids::{BucketId, NodeId};
+use troupe_quorum::message::HistoryEntry;
 use troupe_shard::LogPosition;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -71,12 +72,14 @@ pub(crate) struct Manifest {
     pub(crate) changes: u64,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ManifestBody {
     /// The last number that the cluster has noted for the run; zero if its disks were always full.
     pub(crate) noted: u64,
     /// In the order of [`Contents::buckets`].
     pub(crate) buckets: Vec<Followed>,
+    /// See [`troupe_replication::ClusterHistory`]. The catalog has the rest.
+    pub(crate) current_history: Vec<HistoryEntry>,
 }
 
 /// How far the changes of a bucket were stored.

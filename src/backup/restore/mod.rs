@@ -39,10 +39,17 @@ use std::time::Duration;
 use target::{Target, TargetState};
 use troupe_base::ids::BucketId;
 use troupe_base::limits::PAGE_ITEMS_MAX;
+use troupe_causality::MarkerKeys;
 use troupe_control::Alias;
+use troupe_quorum::message::HistoryEntry;
+use troupe_replication::BackupHistory;
 
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
+
+const NO_MARKER_KEYS: &str = "The backup holds no secrets, so all local copies will take this restore \
+    for a loss, and write back what was deleted since their last sync. For a planned move, make a \
+    backup that is encrypted or has --plain-secrets.";
 
 const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
                       it is the right one, with --dry-run or --into.";
@@ -109,6 +116,8 @@ pub struct Restore<'a> {
     repository: &'a Repository,
     options: &'a RestoreOptions,
     meter: &'a Meter,
+    /// Whether the backup is of this cluster.
+    is_same_cluster: bool,
     present: Catalog,
     parts: Vec<Part>,
     keys: Vec<KeyEntry>,
@@ -117,6 +126,9 @@ pub struct Restore<'a> {
     restricted_keys: Vec<KeyEntry>,
     /// The time of the repository's newest backup. A clock that shows less may be behind.
     newest_backup: BackupTime,
+    /// See [`BackupHistory`].
+    marker_keys: Option<MarkerKeys>,
+    history: Vec<HistoryEntry>,
     sorter: Sorter,
     report: RestoreReport,
 }
@@ -179,23 +191,25 @@ impl<'a> Restore<'a> {
                     repository,
                     options,
                     meter,
+                    is_same_cluster: repository.cluster.get() == Some(id),
                     present,
                     parts: Vec::new(),
                     keys: Vec::new(),
                     restricted_keys: Vec::new(),
                     newest_backup,
+                    marker_keys: catalog.marker_keys.clone(),
+                    history: [&catalog.past_history[..], &backup.body.current_history].concat(),
                     sorter: Sorter::default(),
                     report,
                 };
 
-                let is_origin = repository.cluster.get() == Some(id);
-                restore.prepare(&backup, catalog, is_origin).await?;
+                restore.prepare(&backup, catalog).await?;
 
                 let newest = repository.newest(until).await?;
                 if options.bucket.is_none() && newest != Some(backup.manifest) {
                     restore.report.warnings.push(NEWER_BUCKETS.to_owned());
                 }
-                restore.warn_of_source(&backup, is_origin).await?;
+                restore.warn_of_source(&backup).await?;
                 Ok(restore)
             };
 
@@ -246,7 +260,9 @@ impl<'a> Restore<'a> {
 
             for (at, part) in self.parts.iter().enumerate() {
                 let id = part.target.open(self.cluster, &self.present).await?;
-                self.report.buckets[at].items = self.write(part, id, false).await?.0;
+                let (counts, _) = self.write(part, id, false).await?;
+                self.report.buckets[at].items = counts;
+                self.adopt_history(part, id, counts).await?;
 
                 // A bucket that is in use keeps its permissions: one that was revoked must not
                 // return with the items.
@@ -269,12 +285,34 @@ impl<'a> Restore<'a> {
         })
     }
 
-    async fn prepare(
-        &mut self,
-        backup: &Backup,
-        mut catalog: Catalog,
-        is_origin: bool,
+    /// Only for a bucket that now has all items of the backup. Devices delete what it lacks, and they
+    /// may hold the last copies.
+    async fn adopt_history(
+        &self,
+        part: &Part,
+        id: BucketId,
+        counts: RestoreCounts,
     ) -> Result<(), BackupError> {
+        let is_whole = self.options.partitions == PartitionFilter::All && counts.kept == 0;
+        let Some(marker_keys) = self.marker_keys.clone().filter(|_| is_whole) else {
+            return Ok(());
+        };
+
+        // A restore in place consists of ordinary writes, and the bucket keeps the origin that it has.
+        let source = part.target.settings.id;
+        if self.is_same_cluster && id == source {
+            return Ok(());
+        }
+
+        let backup = BackupHistory {
+            bucket: source,
+            marker_keys,
+            entries: self.history.clone(),
+        };
+        self.cluster.ask(Request::SetOrigin(id, backup)).await
+    }
+
+    async fn prepare(&mut self, backup: &Backup, mut catalog: Catalog) -> Result<(), BackupError> {
         let Restore {
             repository,
             options,
@@ -317,7 +355,7 @@ impl<'a> Restore<'a> {
             });
         }
         if options.bucket.is_none() {
-            self.check_empty(is_origin).await?;
+            self.check_empty().await?;
         }
 
         // Access is restored only with a whole cluster, or with a bucket that was deleted.
@@ -328,7 +366,7 @@ impl<'a> Restore<'a> {
                 self.keep_revoked(&mut catalog, backup.manifest).await?;
             }
             let deleted = self.cluster.ask(Request::DeletedKeys).await?;
-            self.plan_keys(catalog.keys, &deleted, is_origin);
+            self.plan_keys(catalog.keys, &deleted);
             self.plan_grants();
         }
         self.warn_of_side_effects();
@@ -483,19 +521,20 @@ impl<'a> Restore<'a> {
         }
     }
 
-    async fn warn_of_source(
-        &mut self,
-        backup: &Backup,
-        is_origin: bool,
-    ) -> Result<(), BackupError> {
+    async fn warn_of_source(&mut self, backup: &Backup) -> Result<(), BackupError> {
         // Unlike the mark of a fork, this cannot be deleted from the repository.
-        if is_origin && history::is_unknown(self.cluster, backup.manifest, &backup.body).await? {
+        if self.is_same_cluster
+            && history::is_unknown(self.cluster, backup.manifest, &backup.body).await?
+        {
             self.report.warnings.push(FOREIGN.to_owned());
         }
         if self.repository.has(Name::Fork).await? {
             self.report.warnings.push(FORKED.to_owned());
         }
-        if !is_origin && self.options.bucket.is_some() {
+        if !self.is_same_cluster && self.marker_keys.is_none() {
+            self.report.warnings.push(NO_MARKER_KEYS.to_owned());
+        }
+        if !self.is_same_cluster && self.options.bucket.is_some() {
             self.report
                 .warnings
                 .push("The backup is of another cluster than this one.".to_owned());
@@ -504,8 +543,8 @@ impl<'a> Restore<'a> {
     }
 
     /// The buckets of the backup may hold items, which an interrupted restore has left.
-    async fn check_empty(&self, is_origin: bool) -> Result<(), BackupError> {
-        if is_origin {
+    async fn check_empty(&self) -> Result<(), BackupError> {
+        if self.is_same_cluster {
             return Err(BackupError::NotEmpty(
                 "this is the cluster that was backed up".to_owned(),
             ));
@@ -530,8 +569,8 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    fn plan_keys(&mut self, keys: Vec<KeyEntry>, deleted: &BTreeSet<String>, is_origin: bool) {
-        if !is_origin {
+    fn plan_keys(&mut self, keys: Vec<KeyEntry>, deleted: &BTreeSet<String>) {
+        if !self.is_same_cluster {
             self.restricted_keys.clone_from(&keys);
         }
         for key in &self.restricted_keys {
@@ -556,7 +595,7 @@ impl<'a> Restore<'a> {
             .into_iter()
             .filter(|key| self.present.keys.iter().all(|present| present.id != key.id))
         {
-            if is_origin || deleted.contains(&key.id) {
+            if self.is_same_cluster || deleted.contains(&key.id) {
                 self.report.warnings.push(stays_deleted(&key));
             } else if key.secret.is_some() {
                 self.report.keys.push(key.id.clone());

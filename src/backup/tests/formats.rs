@@ -79,10 +79,11 @@ fn what_is_stored_has_fixed_bytes() {
             bytes: 3,
             positions,
         }],
+        current_history: Vec::new(),
     };
     assert_eq!(
         hex::encode(encode(&body)),
-        format!("0101020301{bucket}0405")
+        format!("0101020301{bucket}040500")
     );
 
     let permissions = Permissions {
@@ -122,10 +123,14 @@ fn what_is_stored_has_fixed_bytes() {
     }];
     let golden = format!(
         "01{bucket} 010161 01016b016c 01016b01000001047030303100 010500 010001012a00000000 00 01016b016e010173000101 \
-         00000106"
+         00000106 00 00"
     );
     assert_eq!(
-        hex::encode(encode(&Catalog { buckets, keys })),
+        hex::encode(encode(&Catalog {
+            buckets,
+            keys,
+            ..Catalog::default()
+        })),
         golden.replace(' ', "")
     );
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
 use troupe_polls::bucket_watch::LoggedChanges;
+use troupe_replication::ClusterHistory;
 use troupe_shard::{LogId, LogPosition};
 
 pub(super) const BUCKET: BucketId = BucketId([1; 32]);
@@ -177,6 +178,7 @@ impl Model {
                         ..BucketEntry::new(BUCKET, "mail".to_owned())
                     }],
                     keys: self.keys.borrow().clone(),
+                    ..Catalog::default()
                 };
                 catalog.buckets.extend(
                     self.has_flooded_bucket
@@ -254,6 +256,7 @@ impl Model {
                 self.notes.borrow_mut().insert(*run, *number);
                 encode(&true)
             }
+            Request::History => encode(&ClusterHistory::default()),
             Request::DeletedKeys => encode(&Vec::<String>::new()),
             Request::FormerGrants(_) => encode(&None::<Vec<GrantEntry>>),
             Request::Noted(run) => {
@@ -262,6 +265,7 @@ impl Model {
             Request::CreateBucket(_)
             | Request::CreateKey(_)
             | Request::RestrictKey { .. }
+            | Request::SetOrigin(..)
             | Request::Configure(_) => {
                 panic!("the bucket exists")
             }

@@ -5,7 +5,7 @@ use super::json::{push_number, push_string};
 use super::k2v::accept::NotAcceptable;
 use super::k2v::item_version::ItemVersion;
 use super::k2v::listing::ListingError;
-use super::limits::REQUEST_ID_DIGITS;
+use super::limits::{REQUEST_ID_DIGITS, WATCH_ID_BYTES_MAX, WATCH_ID_PARTS_MAX};
 use super::query::{PercentError, QueryError};
 use super::route::RouteError;
 use super::sigv4::{Mismatch, SigV4Error};
@@ -221,6 +221,10 @@ pub enum ApiError {
         r#"'partitions' must be a JSON list of one or more partition keys, such as ["notes","tags"], and cannot be combined with 'prefix'"#
     )]
     WatchedPartitions,
+    #[error(
+        "an event id may have {WATCH_ID_BYTES_MAX} bytes and {WATCH_ID_PARTS_MAX} parts: join fewer ids and stamps, and add the others to the id that this watch returns"
+    )]
+    EventIdTooLong,
     #[error("the 'limit' of a take must be 1 to {TAKE_ITEMS_MAX}")]
     TakeLimit,
     /// A transaction, a take or a conditional write was not acknowledged.
@@ -331,6 +335,7 @@ impl ApiError {
             | E::RequestId
             | E::IdWithoutCondition
             | E::WatchedPartitions
+            | E::EventIdTooLong
             | E::ConditionalBatch { .. }
             | E::TooManyElements { .. }
             | E::BodyIncomplete => INVALID,

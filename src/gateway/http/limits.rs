@@ -94,9 +94,12 @@ pub(crate) const POLL_TIMEOUT_S_MAX: u64 = 600;
 /// replicas, the id fits the 8 KiB that proxies allow for a header. Beyond it: 400.
 pub(crate) const WATCH_PARTITIONS_MAX: usize = 64;
 
-/// Stamps and positions that are read of a list's event id: enough if each partition has joined its
-/// own id and one for a write. Further parts are ignored.
+/// Stamps and positions in an event id: enough if each partition has joined its own id and one for
+/// a write. Beyond it: 400, because a stamp that is ignored may hide a loss.
 pub(crate) const WATCH_ID_PARTS_MAX: usize = 4 * WATCH_PARTITIONS_MAX;
+
+/// An event id, in bytes: about twice what those parts take with three replicas. Beyond it: 400.
+pub(crate) const WATCH_ID_BYTES_MAX: usize = 64 << 10;
 
 /// The body of a watch, in bytes: enough for the longest keys with every byte escaped, and an event
 /// id. Beyond it: 413.
@@ -108,7 +111,7 @@ pub(crate) const WATCH_BODY_BYTES_MAX: usize = 512 << 10;
 pub(crate) const WATCHED_PARTITION_BYTES: usize = 3 << 10;
 
 /// Change logs, one for each node, that the event id of a bucket's watch names. It keeps the id
-/// below 12 KiB. With more nodes, a client that resumes may get a `reset`.
+/// below 20 KiB. With more nodes, a client that resumes may get a `reset`.
 pub(crate) const WATCH_LOGS_MAX: usize = 256;
 
 /// Logs in one sealed part of that id. With a nonce they fit a seen marker.

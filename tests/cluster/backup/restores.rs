@@ -1,6 +1,8 @@
 use super::repository::{AUTH_KEY, IDENTITY, RECIPIENT, Repository, fill, items, text, written};
 use serde_json::{Value, json};
-use troupe_harness::{Admin, BUCKET, Cluster, Node, base64, now_s, program, wait_for_status};
+use troupe_harness::{
+    Admin, BUCKET, Cluster, Node, base64, check_error, now_s, program, wait_for_status,
+};
 
 /// What `bucket info` shows of a bucket's settings.
 fn settings(admin: &Admin, alias: &str) -> [Value; 4] {
@@ -101,6 +103,58 @@ fn an_encrypted_backup_of_four_nodes_brings_everything_back_on_one() {
             settings(&cluster.admin(0), "mail")
         );
     }
+}
+
+#[test]
+fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_more() {
+    let old = Node::dev();
+    let repository = Repository::folder();
+    let queries = [("partitions", r#"["p0"]"#), ("prefix", "p")];
+    let cursors = || {
+        let ids = queries.map(|query| {
+            let mut follower = old.client().watch(&[query]);
+            follower.until("ready");
+            follower.last_id.unwrap()
+        });
+        let page = old.client().poll_range("p0", &json!({})).expect(200).json();
+        (ids, json!({ "seenMarker": page["seenMarker"] }))
+    };
+    fill(&old.client(), "p", 2, 1, 4);
+    let before = cursors();
+    repository.run(&old.cli, "create --plain-secrets");
+    let token = old.client().write("p0", "late", None, "v").token;
+    let after = cursors();
+
+    // Its default bucket has the same name, and another id.
+    let new = Node::dev();
+    let client = new.client();
+    let restore = |options: &str| {
+        repository.run(
+            &new.cli,
+            &format!("restore --bucket {BUCKET} --yes {options}"),
+        );
+    };
+    let check = |(ids, poll): &([String; 2], Value), reason: &str, code: &str| {
+        for (query, id) in queries.into_iter().zip(ids) {
+            let mut follower = client.watch(&[query, ("last_event_id", id)]);
+            follower.until("ready");
+            assert_eq!(follower.reasons, [reason], "{query:?}");
+        }
+        check_error(&client.poll_range("p0", poll), 400, code);
+    };
+
+    restore("--prefix p1");
+    check(&before, "lost", "InvalidRequest");
+
+    // This item is kept in the place of the backup's.
+    client.write("p0", "0", None, "other");
+    restore("");
+    check(&before, "lost", "InvalidRequest");
+
+    restore("--mode replace");
+    check(&before, "expired", "SeenMarkerExpired");
+    check(&after, "lost", "SeenMarkerLost");
+    client.put("p0", "late", Some(&token), "v").expect(400);
 }
 
 #[test]

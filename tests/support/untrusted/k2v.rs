@@ -3,14 +3,16 @@
 use crate::control::{ACCESS_KEY, BUCKET_NAME, founded_cluster};
 use actix_web::http::header::HeaderMap;
 use std::sync::{Arc, LazyLock};
+use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterTime;
+use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey};
 use troupe_base::limits::VALUE_BYTES_MAX_DEFAULT;
-use troupe_causality::TokenKey;
+use troupe_causality::{Frontier, HistoryStamp, NodeTag, SeenMarker, StoreChange, TokenKey};
 use troupe_control::ControlSnapshot;
 use troupe_gateway::call::Access;
 use troupe_gateway::http::k2v::{
-    Accept, BucketEventIds, WatchQuery, parse_delete_batch, parse_insert_batch, parse_poll_range,
-    parse_read_batch, parse_read_index, parse_revoke, parse_take, parse_transact,
+    Accept, BucketEventIds, ListEventIds, WatchQuery, parse_delete_batch, parse_insert_batch,
+    parse_poll_range, parse_read_batch, parse_read_index, parse_revoke, parse_take, parse_transact,
 };
 use troupe_gateway::http::sigv4::{Authenticated, PayloadCheck};
 use troupe_gateway::http::{ApiError, Grant, Query, Requester, Target, check_head, route};
@@ -65,16 +67,52 @@ pub(crate) fn parse_request_line(raw_path: &str, raw_query: &str, accept: &str) 
     }
 }
 
+/// Splices an event id from authentic parts, as a user can. Each byte of `choices` picks one.
+pub(crate) fn splice_event_id(choices: &[u8], tokens: &TokenKey) {
+    let bucket = BucketId([0; 32]);
+    let ids = ListEventIds::new(tokens.clone(), bucket);
+    let partition = |key| Partition::new(bucket, PartitionKey::new(key).expect("it is short"));
+    let partitions = ["a", "b", "c", "d"].map(partition);
+
+    let long_key = "a2tr".repeat(100);
+    let part = |&choice: &u8| {
+        let hash = partitions[usize::from(choice % 4)].hash;
+        let marker = tokens.seal_marker(hash, &SeenMarker::default());
+        match choice / 4 % 4 {
+            0 => ids.of_stamp(hash, stamp_of(choice / 16)),
+            1 => format!("{marker}~p~{long_key}~{marker}~{long_key}"),
+            2 => marker,
+            _ => "~".to_owned(),
+        }
+    };
+    let id = choices.iter().map(part).collect::<Vec<_>>().join(".");
+
+    let positions = ids
+        .open_id(&partitions, &id, None)
+        .expect("it is authentic");
+    let hashes = partitions.iter().map(|partition| partition.hash);
+    let next = ids.seal_id(&hashes.zip(positions).collect::<Vec<_>>());
+    assert!(next.len() <= 2 * id.len() + 100, "the next id is inflated");
+}
+
+fn stamp_of(nodes: u8) -> HistoryStamp {
+    let change = |node| (NodeTag::of(NodeId([node; 32])), StoreChange::default());
+    HistoryStamp {
+        read: Frontier {
+            changes: (0..nodes).map(change).collect(),
+            needed: 1,
+        },
+        idle_since: None,
+        issued: WallMs(0),
+    }
+}
+
 fn check_watch(watch: Result<WatchQuery, ApiError>) {
     let Ok(watch) = watch.map_err(|error| error.to_string()) else {
         return;
     };
     let _ = watch.keys().map_err(|error| error.to_string());
-    let ids = BucketEventIds::new(
-        TokenKey::new(&[0; 32]),
-        troupe_base::ids::BucketId([0; 32]),
-        "",
-    );
+    let ids = BucketEventIds::new(TokenKey::new(&[0; 32]), BucketId([0; 32]), "");
     let _ = watch.last_event_id.map(|id| ids.open(&id));
 }
 

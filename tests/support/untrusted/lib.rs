@@ -129,6 +129,7 @@ pub fn sealed(input: &[u8]) {
         token_key().open_marker(PARTITION, &text).is_err(),
         "a forged marker was opened"
     );
+    k2v::splice_event_id(input, &token_key());
 }
 
 /// The session token of temporary credentials: as it is, and as the JSON within a token.

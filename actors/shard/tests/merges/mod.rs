@@ -127,6 +127,7 @@ impl Replica {
                     }
                     Write::Outcomes { .. }
                     | Write::PutControl { .. }
+                    | Write::EmptyChange
                     | Write::PutAdoptedHistory(_)
                     | Write::RaiseFormat(_)
                     | Write::Recount { .. }

@@ -46,7 +46,7 @@ pub(crate) use service::{Admitted, Outcome, Service};
 pub use take::parse_take;
 pub use transact::parse_transact;
 pub use transactor::{set_if, transaction_of};
-pub use watch::{BucketEventIds, WatchQuery};
+pub use watch::{BucketEventIds, ListEventIds, WatchQuery};
 
 use super::error::ApiError;
 use super::preconditions::Preconditions;
@@ -77,7 +77,7 @@ pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             let call = Box::pin(transact::serve(service, request));
             Box::pin(stamp::serve(service, request, call)).await
         }
-        Call::Watch => watch::serve(service, request),
+        Call::Watch => Box::pin(watch::serve(service, request)).await,
         Call::PollRange => Box::pin(poll_range::serve(service, request)).await,
     }
 }

@@ -21,10 +21,11 @@ use serde::Deserialize;
 use std::time::Duration;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, PartitionHash};
-use troupe_causality::{Expiry, SeenMarker, TokenKey};
+use troupe_causality::{Expiry, MarkerError, SeenMarker, TokenKey};
 use troupe_polls::range_poll::{PollVerdict, RangeChange, RangeChanges, renewal_of};
 use troupe_quorum::ReadError;
 use troupe_quorum::subscription::QuorumSubscription;
+use troupe_replication::Origin;
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
 
@@ -41,6 +42,16 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     } = request
         .parse(move |body, _| parse_poll_range(body, &polled, &key))
         .await?;
+
+    let seen = match seen {
+        BroughtMarker::Nothing => None,
+        BroughtMarker::Own(marker) => Some(marker),
+        BroughtMarker::Foreign(text) => {
+            let origin = Box::pin(service.origin(request)).await?;
+            let marker = origin.and_then(|origin| translate(&origin, &partition, &text));
+            Some(marker.ok_or(MarkerError::Forged)?)
+        }
+    };
 
     let replicas = service.readers(request)?;
     let memory = service.response_budget(request);
@@ -96,9 +107,17 @@ range_query! {
 pub struct PollRange {
     range: KeyRange,
     timeout: Duration,
-    /// `None`: the client has seen nothing and waits for nothing.
-    seen: Option<SeenMarker>,
+    seen: BroughtMarker,
     with_etags: bool,
+}
+
+#[derive(Debug)]
+enum BroughtMarker {
+    /// The client has seen nothing and waits for nothing.
+    Nothing,
+    Own(SeenMarker),
+    /// It is forged, or from before the bucket was restored.
+    Foreign(String),
 }
 
 /// Reads and validates the whole body.
@@ -109,15 +128,28 @@ pub fn parse_poll_range(
 ) -> Result<PollRange, ApiError> {
     let mut poll: RawPoll = parse(body)?;
     let listing = poll.take_bounds();
-    let seen = poll.seen_marker.map_or(Ok(None), |marker| {
-        seen_range(tokens, partition.hash, &marker)
-    })?;
+    let seen = match poll.seen_marker {
+        None => BroughtMarker::Nothing,
+        Some(text) => match seen_range(tokens, partition.hash, &text) {
+            Err(ApiError::Marker(MarkerError::Forged)) => BroughtMarker::Foreign(text),
+            opened => opened?.map_or(BroughtMarker::Nothing, BroughtMarker::Own),
+        },
+    };
     Ok(PollRange {
         range: listing.range()?,
         timeout: poll_timeout(poll.timeout),
         seen,
         with_etags: poll.etags,
     })
+}
+
+/// For a marker from before the restore, one that is expired or lost.
+fn translate(origin: &Origin, partition: &Partition, text: &str) -> Option<SeenMarker> {
+    let former = origin.partition(partition);
+    let mut marker = origin.backup.marker_keys.open(former.hash, text).ok()?;
+    let shards = [former.shard()].into_iter().collect();
+    let stamp = origin.translate(&marker.take_stamp()?, &shards);
+    Some(SeenMarker::default().stamped(&stamp))
 }
 
 /// Reads until the first unseen item, and only then starts a response. Without a time of `renewal`,

@@ -6,6 +6,7 @@ use super::quotas::{self, LimitedCaller};
 use super::request_id::idempotency;
 use super::transactor::{Transactor, set_if, transaction_of};
 use crate::budget::Budget;
+use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::call::{Access, Call};
 use crate::http::body::process;
 use crate::http::error::ApiError;
@@ -30,8 +31,9 @@ use troupe_base::job::Stop;
 use troupe_base::request_context::RequestContext;
 use troupe_causality::{Context, Value};
 use troupe_control::{Control, ControlSnapshot};
-use troupe_replication::Replicas;
+use troupe_quorum::ReadError;
 use troupe_replication::quota::WriteDemand;
+use troupe_replication::{Origin, Replicas};
 use troupe_shard::{Condition, ItemWrite, Receipt, UnknownCause, WriteError};
 
 /// The type of every answer that is not raw bytes. Clients compare it by equality.
@@ -212,6 +214,19 @@ impl Admitted<'_> {
 impl Service {
     pub(super) fn response_budget(&self, request: &Admitted<'_>) -> ResponseBudget {
         ResponseBudget::new(&self.answers, request.grant.payer())
+    }
+
+    /// The origin of the request's bucket, for a cursor that was not issued here. It is not counted
+    /// once it is read, so drop it before the next wait.
+    pub(super) async fn origin(&self, request: &Admitted<'_>) -> Result<Option<Origin>, ApiError> {
+        let bucket = request.grant.bucket();
+        match self.replicas.origin(bucket, UNCOUNTED_BYTES_MAX).await {
+            Err(ReadError::TooLarge(bytes)) => {
+                let _share = self.response_budget(request).item(bytes).await?;
+                Ok(self.replicas.origin(bucket, usize::MAX).await?)
+            }
+            origin => Ok(origin?),
+        }
     }
 
     /// Runs transactions with this permission.

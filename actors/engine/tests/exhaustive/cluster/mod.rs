@@ -444,6 +444,7 @@ impl Cluster {
                 Write::PutRegister { .. }
                 | Write::Outcomes { .. }
                 | Write::PutControl { .. }
+                | Write::EmptyChange
                 | Write::PutAdoptedHistory(_)
                 | Write::RaiseFormat(_)
                 | Write::Recount { .. }
@@ -518,6 +519,7 @@ fn newest_dot(writes: &[Write], writer: WriterId) -> Option<Dot> {
         | Write::PutRegister { .. }
         | Write::Outcomes { .. }
         | Write::PutControl { .. }
+        | Write::EmptyChange
         | Write::PutAdoptedHistory(_)
         | Write::RaiseFormat(_)
         | Write::Recount { .. }

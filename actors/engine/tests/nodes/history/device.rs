@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::ids::SortKey;
-use troupe_causality::{Context, SeenMarker, Value};
+use troupe_causality::{Context, HistoryStamp, SeenMarker, Value};
 use troupe_engine::Engine;
-use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPosition, ResetReason};
+use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPosition, ResetReason, Stage};
 use troupe_polls::range_poll::RangeChange;
 use troupe_quorum::ReadError;
 use troupe_shard::{ItemWrite, PollError};
@@ -27,13 +27,15 @@ pub(super) enum Cursor {
 #[derive(Debug, Default)]
 pub(super) struct Received {
     pub(super) is_lost: bool,
+    /// Whether it has brought an item or a part of a listing.
+    pub(super) has_news: bool,
     /// The notes, since the loss if there was one.
     pub(super) notes: BTreeSet<u64>,
 }
 
-pub(super) async fn write(engine: &Engine, note: u64) -> Result<(), Box<dyn Error>> {
+pub(super) async fn write(engine: &Engine, key: &str, note: u64) -> Result<(), Box<dyn Error>> {
     let write = ItemWrite {
-        partition: partition(NOTES),
+        partition: partition(key),
         sort_key: SortKey::new(&note.to_string())?,
         context: Context::empty(),
         value: Value::Bytes(b"text"[..].into()),
@@ -47,7 +49,41 @@ pub(super) async fn write(engine: &Engine, note: u64) -> Result<(), Box<dyn Erro
     Ok(())
 }
 
+impl Received {
+    fn add(&mut self, key: &str) {
+        self.has_news = true;
+        self.notes.extend(key.parse::<u64>());
+    }
+}
+
 impl Cursor {
+    /// One of the same kind, for a device that has never connected.
+    pub(super) fn emptied(&self) -> Cursor {
+        match self {
+            Cursor::Marker(_) => Cursor::Marker(SeenMarker::default()),
+            Cursor::List(_) => Cursor::List(PartitionPosition::default()),
+            Cursor::Bucket(_) => Cursor::Bucket(BucketPosition::default()),
+        }
+    }
+
+    pub(super) fn stamps(&self) -> Vec<HistoryStamp> {
+        match self {
+            Cursor::Marker(marker) => Vec::from_iter(marker.clone().take_stamp()),
+            Cursor::List(position) => position.stamps.clone(),
+            Cursor::Bucket(position) => Vec::from_iter(position.stamp.clone()),
+        }
+    }
+
+    /// Whether no listing is unfinished, and no own write is outstanding.
+    pub(super) fn is_at_rest(&self) -> bool {
+        let has_listed = match self {
+            Cursor::Marker(_) => true,
+            Cursor::List(position) => position.stage == Stage::Following,
+            Cursor::Bucket(position) => position.listed_upto.is_none(),
+        };
+        has_listed && self.stamps().len() == 1
+    }
+
     /// Catches up. A watch breaks off right after `items_max` items.
     pub(super) async fn follow(
         &mut self,
@@ -63,7 +99,7 @@ impl Cursor {
                 watch(feed, items_max, |next| *position = next[0].1.clone()).await
             }
             Cursor::Bucket(position) => {
-                let feed = replicas.bucket_feed(BUCKET, String::new(), position.clone());
+                let feed = replicas.bucket_feed(BUCKET, NOTES.to_owned(), position.clone());
                 watch(feed, items_max, |next| *position = next.clone()).await
             }
         }
@@ -85,11 +121,13 @@ async fn watch<F: Feed>(
                     assert!(received.notes.is_empty(), "`lost` precedes all items");
                     received.is_lost = true;
                 }
+                received.has_news = true;
                 save(position);
             }
             FeedEvent::Position(position) => save(position),
-            FeedEvent::Item(_, key, _) => received.notes.extend(key.parse::<u64>()),
-            FeedEvent::Prune { .. } | FeedEvent::Ready => {}
+            FeedEvent::Item(_, key, _) => received.add(key),
+            FeedEvent::Prune { .. } => received.has_news = true,
+            FeedEvent::Ready => {}
         };
         match feed.next_page(usize::MAX, &mut apply).await {
             Ok(true) => break,
@@ -115,6 +153,7 @@ async fn poll(engine: &Engine, marker: &mut SeenMarker) -> Result<Received, Read
             Err(ReadError::Unavailable) if retries.next().is_some() => continue,
             outcome => return outcome.map(|()| received),
         }
+        received.has_news = true;
         *marker = SeenMarker::default();
     }
 }
@@ -132,7 +171,7 @@ async fn poll_once(
     let mut changes = changes.await?;
 
     let mut apply = |change: RangeChange<'_>| match change {
-        RangeChange::Item(key, _) => received.notes.extend(key.parse::<u64>()),
+        RangeChange::Item(key, _) => received.add(key),
         RangeChange::Marker(next) => *marker = next.issued_at(now),
     };
     while !changes.next_page(usize::MAX, &mut apply).await? {}

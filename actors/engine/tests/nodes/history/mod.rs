@@ -6,7 +6,7 @@
 
 mod device;
 
-use crate::clients::items::NOTES;
+use crate::clients::items::{NOTES, SESSIONS};
 use crate::clients::users::KEY;
 use crate::disk::Disk;
 use crate::machine::Machine;
@@ -19,22 +19,24 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::ops::Range;
 use std::rc::Rc;
-use troupe_causality::SeenMarker;
+use troupe_causality::{HistoryStamp, MarkerKeys, SeenMarker};
 use troupe_engine::Engine;
 use troupe_integrity::store_identity;
 use troupe_polls::feed::{BucketPosition, PartitionPosition, Stage};
-use troupe_test_engines::partition;
+use troupe_replication::BackupHistory;
+use troupe_test_engines::{BUCKET, partition};
 
 /// Notes, and other changes of the stores, by number.
 type Changes = BTreeSet<u64>;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
+    /// Also takes the history that a backup would have.
     Snapshot,
     /// All disks go back to the snapshot, in place.
     Rollback,
     PowerCut,
-    /// Devices connect while one node is stopped.
+    /// Devices connect while one node is stopped, one of them for the first time.
     Absence,
     MovedFolder,
     /// One disk is replaced by an empty one.
@@ -51,8 +53,11 @@ struct Device {
     percent: u64,
     /// If one of these is gone, it must be told `lost`.
     has: Changes,
-    /// What the cluster had at its last call. Unless one of these is gone, it must not.
+    /// What the cluster had when it last received or wrote something. Unless one of these is gone,
+    /// it must not.
     may_know: Changes,
+    /// What the cluster had at its last call. If one of these is gone, it may prove a rollback.
+    has_passed: Changes,
 }
 
 struct Game<'w> {
@@ -62,6 +67,7 @@ struct Game<'w> {
     changes: Changes,
     next_change: u64,
     snapshot: (Vec<Disk>, Changes),
+    backup: Option<BackupHistory>,
     may_sign_out: bool,
 }
 
@@ -91,6 +97,7 @@ impl<'w> Game<'w> {
                 percent,
                 has: Changes::new(),
                 may_know: Changes::new(),
+                has_passed: Changes::new(),
             })
         });
         Game {
@@ -100,6 +107,7 @@ impl<'w> Game<'w> {
             changes: Changes::new(),
             next_change: 0,
             snapshot: Default::default(),
+            backup: None,
             may_sign_out: false,
         }
     }
@@ -108,10 +116,7 @@ impl<'w> Game<'w> {
         use Step::*;
         let mut steps = vec![Snapshot, Rollback, PowerCut, MovedFolder];
         if self.run.plan.copies() > 1 {
-            steps.extend([LostDisk, LostDisk, OlderDisk]);
-        }
-        if self.run.plan.copies() > 2 {
-            steps.push(Absence);
+            steps.extend([LostDisk, LostDisk, OlderDisk, Absence]);
         }
         if self.run.plan.nodes > self.run.plan.copies() {
             steps.extend([LayoutChange, LayoutChange]);
@@ -126,6 +131,13 @@ impl<'w> Game<'w> {
             Step::Snapshot => {
                 let disks = self.world.machines.iter().map(|it| it.disk.copy());
                 self.snapshot = (disks.collect(), self.changes.clone());
+
+                let history = self.call(async |engine| Ok(engine.replicas.history().await?))?;
+                self.backup = Some(BackupHistory {
+                    bucket: BUCKET,
+                    marker_keys: MarkerKeys::default(),
+                    entries: [history.past, history.current].concat(),
+                });
             }
             Step::Rollback => {
                 self.roll_back(0..self.run.plan.nodes);
@@ -134,7 +146,11 @@ impl<'w> Game<'w> {
             Step::PowerCut => self.world.machines.iter_mut().for_each(Machine::cut_power),
             Step::Absence => {
                 self.world.stop(one..one + 1)?;
-                self.use_devices()?;
+                self.replace_a_device()?;
+                // One copy of two takes no writes.
+                if self.run.plan.copies() > 2 {
+                    self.use_devices()?;
+                }
                 // The absent node receives the notes only later, which is a change too.
                 self.change();
                 self.world.machines[one].start();
@@ -188,9 +204,23 @@ impl<'w> Game<'w> {
         self.next_change
     }
 
+    fn replace_a_device(&mut self) -> Option<()> {
+        let number = self.run.random().below(self.devices.len());
+        let device = &mut self.devices[number];
+        device.cursor = device.cursor.emptied();
+        device.has.clear();
+        self.connect(number)
+    }
+
+    /// At times only another user writes, so that the devices connect and receive nothing.
     fn use_devices(&mut self) -> Option<()> {
+        let are_idle = self.run.draw(3) == 0;
+        if are_idle {
+            self.store_note(SESSIONS)?;
+        }
+
         for device in 0..self.devices.len() {
-            if self.run.draw(5) == 0 {
+            if !are_idle && self.run.draw(4) == 0 {
                 self.write(device)?;
             }
             if self.run.draw(100) < self.devices[device].percent {
@@ -200,17 +230,21 @@ impl<'w> Game<'w> {
         Some(())
     }
 
-    /// Writes a note. A device that follows a list keeps it, together with the write's stamp.
-    fn write(&mut self, device: usize) -> Option<()> {
+    fn store_note(&mut self, key: &'static str) -> Option<(u64, HistoryStamp)> {
         let note = self.change();
         let stamp = self.call(async move |engine| {
             // A replica refuses writes as soon as it knows that its layout version has retired.
-            if device::write(&engine, note).await.is_err() {
-                device::write(&engine, note).await?;
+            if device::write(&engine, key, note).await.is_err() {
+                device::write(&engine, key, note).await?;
             }
-            Ok(engine.replicas.stamp(&partition(NOTES)).await?)
+            Ok(engine.replicas.stamp(&partition(key)).await?)
         })?;
+        Some((note, stamp))
+    }
 
+    /// Writes a note. A device that follows a list keeps it, together with the write's stamp.
+    fn write(&mut self, device: usize) -> Option<()> {
+        let (note, stamp) = self.store_note(NOTES)?;
         let device = &mut self.devices[device];
         if let Cursor::List(position) = &mut device.cursor
             && position.stage != Stage::Unknown
@@ -218,20 +252,17 @@ impl<'w> Game<'w> {
             position.stamps.push(stamp);
             device.has.insert(note);
             device.may_know.extend(&self.changes);
+            device.has_passed.extend(&self.changes);
         }
         Some(())
     }
 
     fn connect(&mut self, number: usize) -> Option<()> {
+        self.check_backup(number)?;
         let items_max = self.run.pick(&[1, usize::MAX]);
         let mut cursor = self.devices[number].cursor.clone();
         let (received, cursor) =
             self.call(async move |engine| Ok((cursor.follow(&engine, items_max).await?, cursor)))?;
-
-        // A node that learns of a rollback records that in its store.
-        if received.is_lost {
-            self.change();
-        }
 
         let device = &mut self.devices[number];
         let what = format!("device {number} with {:?}: {received:?}", device.cursor);
@@ -241,14 +272,35 @@ impl<'w> Game<'w> {
                 self.run.fail(Promise::NoLossIsInvented, what);
             }
             device.has.clear();
-            self.may_sign_out = true;
         } else if !device.has.is_subset(&self.changes) {
             self.run.fail(Promise::LossIsReported, what);
         }
 
+        self.may_sign_out |= !device.has_passed.is_subset(&self.changes);
+        device.has_passed.clone_from(&self.changes);
+        if received.has_news || !device.cursor.is_at_rest() {
+            device.may_know.clone_from(&self.changes);
+        }
         device.cursor = cursor;
         device.has.extend(received.notes);
-        device.may_know.clone_from(&self.changes);
+        Some(())
+    }
+
+    /// What a new cluster would tell the device after a restore of the last backup.
+    fn check_backup(&self, number: usize) -> Option<()> {
+        let backup = self.backup.as_ref()?;
+        let (_, held) = &self.snapshot;
+        let device = &self.devices[number];
+        let shards = [partition(NOTES).shard()].into_iter().collect();
+        let stamps = device.cursor.stamps();
+        let is_contained = stamps.iter().all(|it| backup.contains(it, &shards));
+
+        let what = format!("device {number} with {stamps:?}, by {backup:?}");
+        if is_contained && !device.has.is_subset(held) {
+            self.run.fail(Promise::LossIsReported, what);
+        } else if !is_contained && !device.has.is_empty() && device.may_know.is_subset(held) {
+            self.run.fail(Promise::NoLossIsInvented, what);
+        }
         Some(())
     }
 

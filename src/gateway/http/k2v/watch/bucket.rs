@@ -13,6 +13,7 @@ use super::id_parts::{
     decode_key, decode_sort_key, encode_sort_key, open_stamps, scope, seal_stamp,
 };
 use super::stream::{Render, Rendered};
+use crate::http::error::ApiError;
 use crate::http::k2v::service::{Admitted, Service};
 use crate::http::limits::{WATCH_LOGS_MAX, WATCH_LOGS_PER_SEAL, WATCH_SENT_ITEMS};
 use base64::Engine;
@@ -21,8 +22,12 @@ use std::hash::{BuildHasher, RandomState};
 use troupe_base::ids::{BucketId, PartitionHash, WriterId};
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 use troupe_causality::{SeenMarker, TokenKey};
+use troupe_control::layout::ShardSet;
 use troupe_polls::feed::{BucketFeed, BucketPosition, FeedEvent};
+use troupe_replication::Origin;
 use troupe_shard::{LogId, LogPosition};
+
+const PURPOSE: &str = "event id";
 
 pub(super) struct BucketEvents {
     ids: BucketEventIds,
@@ -40,16 +45,22 @@ pub(super) struct BucketEvents {
 
 impl BucketEvents {
     /// `prefix` comes from the request's grant.
-    pub(super) fn resume(
+    pub(super) async fn resume(
         service: &Service,
         request: &Admitted<'_>,
         prefix: String,
         last_id: &str,
-    ) -> Rendered<BucketEvents> {
+    ) -> Result<Rendered<BucketEvents>, ApiError> {
         let bucket = request.grant.bucket();
         let ids = BucketEventIds::new(request.control.token_key.clone(), bucket, &prefix);
-        let position = ids.open(last_id).unwrap_or_default();
-        Rendered {
+        let mut position = ids.open(last_id);
+        if position.is_none() && !last_id.is_empty() {
+            let origin = service.origin(request).await?;
+            position = origin.and_then(|origin| translate(&origin, &prefix, last_id));
+        }
+
+        let position = position.unwrap_or_default();
+        Ok(Rendered {
             feed: service.replicas.bucket_feed(bucket, prefix, position),
             events: BucketEvents {
                 ids,
@@ -60,8 +71,19 @@ impl BucketEvents {
                 sent: Vec::new(),
             },
             has_id: !last_id.is_empty(),
-        }
+        })
     }
+}
+
+/// For an id from before the restore, a position that is expired or lost.
+fn translate(origin: &Origin, prefix: &str, id: &str) -> Option<BucketPosition> {
+    let scope = scope(PURPOSE, origin.backup.bucket, prefix);
+    let (stamp, _) = id.split_once('.')?;
+    let stamp = open_stamps(&origin.backup.marker_keys, scope, stamp)?.pop()?;
+    Some(BucketPosition {
+        stamp: Some(origin.translate(&stamp, &ShardSet::ALL)),
+        ..BucketPosition::default()
+    })
 }
 
 impl Render for BucketEvents {
@@ -130,7 +152,7 @@ impl BucketEventIds {
     /// The ids are valid at every node that has `tokens`.
     pub fn new(tokens: TokenKey, bucket: BucketId, prefix: &str) -> BucketEventIds {
         BucketEventIds {
-            scope: scope("event id", bucket, prefix),
+            scope: scope(PURPOSE, bucket, prefix),
             tokens,
         }
     }
@@ -139,7 +161,7 @@ impl BucketEventIds {
     pub fn open(&self, id: &str) -> Option<BucketPosition> {
         let (stamp, rest) = id.split_once('.')?;
         let mut position = BucketPosition {
-            stamp: open_stamps(&self.tokens, self.scope, stamp)?.pop(),
+            stamp: open_stamps(self.tokens.marker_keys(), self.scope, stamp)?.pop(),
             ..BucketPosition::default()
         };
 

@@ -5,12 +5,22 @@
 //! key   = base64url
 //! ```
 
-use crate::http::limits::{WATCH_LOGS_MAX, WATCH_LOGS_PER_SEAL};
+use crate::http::error::ApiError;
+use crate::http::limits::{WATCH_ID_BYTES_MAX, WATCH_ID_PARTS_MAX, WATCH_LOGS_PER_SEAL};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
 use troupe_base::ids::{BucketId, PartitionHash, SortKey};
-use troupe_causality::{HistoryStamp, SeenMarker, TokenKey};
+use troupe_causality::{HistoryStamp, MarkerKeys, SeenMarker, TokenKey};
+
+/// A client can splice an id from the parts of its earlier ones, so seals do not bound it.
+pub(super) fn check_size(id: &str) -> Result<(), ApiError> {
+    if id.len() > WATCH_ID_BYTES_MAX || id.split('.').count() > WATCH_ID_PARTS_MAX {
+        return Err(ApiError::EventIdTooLong);
+    }
+    Ok(())
+}
 
 /// What parts are sealed for that belong to no single partition. It is the hash of no partition.
 pub(super) fn scope(purpose: &str, bucket: BucketId, prefix: &str) -> PartitionHash {
@@ -45,14 +55,15 @@ pub(super) fn seal_stamp(
 
 /// The stamp in a part of an id, or none if that is empty. `None` if it was not issued for `scope`.
 pub(super) fn open_stamps(
-    tokens: &TokenKey,
+    keys: &MarkerKeys,
     scope: PartitionHash,
     part: &str,
 ) -> Option<Vec<HistoryStamp>> {
     let seals = part.strip_prefix('~')?.split_terminator('~');
     let mut pairs = Vec::new();
-    for seal in seals.take(WATCH_LOGS_MAX.div_ceil(WATCH_LOGS_PER_SEAL)) {
-        let opened = tokens.open_marker(scope, seal).ok()?.seen;
+    let mut distinct = BTreeSet::new();
+    for seal in seals.filter(|seal| distinct.insert(*seal)) {
+        let opened = keys.open(scope, seal).ok()?.seen;
         match pairs.first() {
             None => pairs = opened,
             Some(head) => pairs.extend_from_slice(opened.strip_prefix(&[*head])?),
@@ -77,7 +88,7 @@ pub(super) fn decode_key(text: &str) -> Option<String> {
 #[cfg(test)]
 pub(super) fn stamp_of(nodes: u8, position: u64) -> HistoryStamp {
     use troupe_base::{clock::WallMs, ids::NodeId};
-    use troupe_causality::{NodeTag, StoreChange, Timeline};
+    use troupe_causality::{Frontier, NodeTag, StoreChange, Timeline};
 
     let change = |node: u8| {
         let timeline = Timeline::new(node.into());
@@ -87,8 +98,11 @@ pub(super) fn stamp_of(nodes: u8, position: u64) -> HistoryStamp {
         )
     };
     HistoryStamp {
-        changes: (0..nodes).map(change).collect(),
-        needed: 1,
+        read: Frontier {
+            changes: (0..nodes).map(change).collect(),
+            needed: 1,
+        },
+        idle_since: None,
         issued: WallMs(5),
     }
 }

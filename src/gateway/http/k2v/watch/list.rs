@@ -13,118 +13,127 @@
 
 use super::event_text::{push_event, push_id};
 use super::id_parts::{decode_sort_key, encode_sort_key, open_stamps, scope, seal_stamp};
-use super::stream::{Render, Rendered};
+use super::stream::Render;
+use crate::http::error::ApiError;
 use crate::http::k2v::service::{Admitted, Service};
-use crate::http::limits::WATCH_ID_PARTS_MAX;
 use troupe_base::ids::{BucketId, Partition, PartitionHash};
-use troupe_causality::{HistoryStamp, SeenMarker, TokenKey};
+use troupe_causality::{HistoryStamp, MarkerKeys, SeenMarker, TokenKey};
 use troupe_polls::feed::{FeedEvent, PartitionPosition, PartitionPositions, PartitionsFeed, Stage};
+use troupe_replication::Origin;
+
+const PURPOSE: &str = "stamp of";
 
 /// Writes and reads the ids for any list of one bucket.
-pub(crate) struct ListEventIds {
+#[derive(Debug)]
+pub struct ListEventIds {
     tokens: TokenKey,
     /// What stamps are sealed for.
     scope: PartitionHash,
 }
 
 impl ListEventIds {
-    pub(crate) fn new(tokens: TokenKey, bucket: BucketId) -> ListEventIds {
+    /// The ids are valid at every node that has `tokens`.
+    pub fn new(tokens: TokenKey, bucket: BucketId) -> ListEventIds {
         ListEventIds {
             tokens,
-            scope: scope("stamp of", bucket, ""),
+            scope: scope(PURPOSE, bucket, ""),
         }
     }
 
     /// An id that only adds a stamp to the one that it is appended to.
-    pub(crate) fn of_stamp(&self, partition: PartitionHash, stamp: HistoryStamp) -> String {
+    pub fn of_stamp(&self, partition: PartitionHash, stamp: HistoryStamp) -> String {
         let position = PartitionPosition {
-            stage: Stage::Following,
             seen: SeenMarker::default().issued_at(stamp.issued),
-            unfinished: None,
             stamps: vec![stamp],
+            ..without_cursor()
         };
         self.seal_id(&[(partition, position)])
     }
 
-    pub(super) fn resume(
+    /// The position of each of `partitions`. An id with a stamp of an unknown issuer has none, because
+    /// that stamp may be for any of them.
+    pub(super) async fn resume(
+        &self,
         service: &Service,
         request: &Admitted<'_>,
-        partitions: Vec<Partition>,
-        last_id: &str,
-        prunes: bool,
-    ) -> Rendered<ListEventIds> {
-        let events = ListEventIds::new(request.control.token_key.clone(), request.grant.bucket());
-        let hashes: Vec<PartitionHash> = partitions.iter().map(|it| it.hash).collect();
-        let partitions = partitions.into_iter().zip(events.open_id(&hashes, last_id));
-
-        let layout_changes = service.control.layout_changes();
-        Rendered {
-            feed: service
-                .replicas
-                .partitions_feed(layout_changes, partitions, prunes),
-            events,
-            has_id: !last_id.is_empty(),
+        partitions: &[Partition],
+        id: &str,
+    ) -> Result<Vec<PartitionPosition>, ApiError> {
+        let mut positions = self.open_id(partitions, id, None);
+        if positions.is_none()
+            && let Some(origin) = service.origin(request).await?
+        {
+            positions = self.open_id(partitions, id, Some(&origin));
         }
+        Ok(positions.unwrap_or_else(|| vec![PartitionPosition::default(); partitions.len()]))
     }
 
-    /// The position of each of `partitions`. One without a valid stamp before it does not count.
-    fn open_id(&self, partitions: &[PartitionHash], id: &str) -> Vec<PartitionPosition> {
+    /// The position of each of `partitions`. `None` if a stamp was issued neither for this bucket nor
+    /// for its `origin`.
+    pub fn open_id(
+        &self,
+        partitions: &[Partition],
+        id: &str,
+        origin: Option<&Origin>,
+    ) -> Option<Vec<PartitionPosition>> {
         let mut positions = vec![PartitionPosition::default(); partitions.len()];
-        let mut stamps = None;
-        for part in id.split('.').take(WATCH_ID_PARTS_MAX) {
+        let mut group = None;
+        for part in id.split('.') {
             if part.starts_with('~') {
-                stamps = open_stamps(&self.tokens, self.scope, part);
+                group = Some(self.open_group(part, origin)?);
                 continue;
             }
 
-            let open = |(at, partition): (usize, &_)| Some((at, self.open(*partition, part)?));
-            if let Some(stamps) = &stamps
-                && let Some((at, position)) = partitions.iter().enumerate().find_map(open)
-            {
-                if positions[at].stage == Stage::Unknown {
-                    positions[at] = position;
-                }
-                positions[at].stamps.extend_from_slice(stamps);
+            let open = |(at, partition)| Some((at, group.as_ref()?.open(partition, part)?));
+            if let Some((at, position)) = partitions.iter().enumerate().find_map(open) {
+                join(&mut positions[at], position);
             }
         }
-        positions
+        Some(positions)
     }
 
-    fn seal_id(&self, positions: &[(PartitionHash, PartitionPosition)]) -> String {
-        let mut parts = Vec::new();
-        let mut group = None;
-        for (partition, position) in positions {
-            let without_stamp = position.stamps.is_empty().then_some(None);
-            for stamp in position.stamps.iter().map(Some).chain(without_stamp) {
-                if group.replace(stamp) != Some(stamp) {
-                    parts.push(seal_stamp(&self.tokens, self.scope, stamp));
-                }
-                parts.push(self.seal(*partition, position));
-            }
-        }
+    /// Writes each cursor once, so that the id is hardly longer than the one that the client sent.
+    pub fn seal_id(&self, positions: &[(PartitionHash, PartitionPosition)]) -> String {
+        let cursors = positions.iter().map(|(partition, position)| {
+            (position.stamps.first(), self.seal(*partition, position))
+        });
+        let others = positions.iter().flat_map(|(partition, position)| {
+            let stamps = position.stamps.iter().skip(1);
+            stamps.map(|stamp| (Some(stamp), self.seal(*partition, &without_cursor())))
+        });
+        let mut parts = self.grouped(cursors);
+        parts.extend(self.grouped(others));
         parts.join(".")
     }
 
-    fn open(&self, partition: PartitionHash, text: &str) -> Option<PartitionPosition> {
-        let marker = |text| self.tokens.open_marker(partition, text).ok();
-        let mut fields = text.split('~');
-        let seen = marker(fields.next()?)?;
-        let stage = match fields.next().zip(fields.next()) {
-            None | Some(("f", _)) => Stage::Following,
-            Some(("l", _)) => Stage::Listing,
-            Some(("p", after)) => Stage::Pruning(decode_sort_key(after)),
-            Some(_) => return None,
-        };
-        let unfinished = match fields.next().zip(fields.next()) {
-            Some((first, upto)) => Some((marker(first)?, decode_sort_key(upto))),
-            None => None,
-        };
-        Some(PartitionPosition {
-            stage,
-            seen,
-            unfinished,
-            stamps: Vec::new(),
-        })
+    /// Each distinct stamp, followed by its sealed positions.
+    fn grouped<'p>(
+        &self,
+        positions: impl Iterator<Item = (Option<&'p HistoryStamp>, String)>,
+    ) -> Vec<String> {
+        let mut groups: Vec<(Option<&HistoryStamp>, Vec<String>)> = Vec::new();
+        for (stamp, position) in positions {
+            match groups.iter_mut().find(|(known, _)| *known == stamp) {
+                Some((_, parts)) => parts.push(position),
+                None => {
+                    let sealed = seal_stamp(&self.tokens, self.scope, stamp);
+                    groups.push((stamp, vec![sealed, position]));
+                }
+            }
+        }
+        groups.into_iter().flat_map(|(_, parts)| parts).collect()
+    }
+
+    fn open_group<'k>(&'k self, part: &str, origin: Option<&'k Origin>) -> Option<IdGroup<'k>> {
+        let keys = self.tokens.marker_keys();
+        if let Some(stamps) = open_stamps(keys, self.scope, part) {
+            return Some(IdGroup::Own(keys, stamps));
+        }
+
+        let origin = origin?;
+        let scope = scope(PURPOSE, origin.backup.bucket, "");
+        let stamp = open_stamps(&origin.backup.marker_keys, scope, part)?.pop()?;
+        Some(IdGroup::Restored(origin, stamp))
     }
 
     fn seal(&self, partition: PartitionHash, position: &PartitionPosition) -> String {
@@ -145,6 +154,80 @@ impl ListEventIds {
     }
 }
 
+/// The stamp that precedes some positions of an id.
+enum IdGroup<'k> {
+    Own(&'k MarkerKeys, Vec<HistoryStamp>),
+    /// It is from before the bucket was restored.
+    Restored(&'k Origin, HistoryStamp),
+}
+
+impl IdGroup<'_> {
+    /// `None` unless `text` is a position of `partition`.
+    fn open(&self, partition: &Partition, text: &str) -> Option<PartitionPosition> {
+        match self {
+            IdGroup::Own(keys, stamps) => {
+                let mut position = open_position(keys, partition.hash, text)?;
+                position.stamps.clone_from(stamps);
+                Some(position)
+            }
+            IdGroup::Restored(origin, stamp) => {
+                let former = origin.partition(partition);
+                open_position(&origin.backup.marker_keys, former.hash, text)?;
+                let shards = [former.shard()].into_iter().collect();
+                Some(PartitionPosition {
+                    stamps: vec![origin.translate(stamp, &shards)],
+                    ..without_cursor()
+                })
+            }
+        }
+    }
+}
+
+/// A position that only tells which partition a stamp is for.
+fn without_cursor() -> PartitionPosition {
+    PartitionPosition {
+        stage: Stage::Following,
+        ..PartitionPosition::default()
+    }
+}
+
+fn join(position: &mut PartitionPosition, mut later: PartitionPosition) {
+    if position.stage == Stage::Unknown {
+        *position = later;
+    } else {
+        later
+            .stamps
+            .retain(|stamp| !position.stamps.contains(stamp));
+        position.stamps.extend(later.stamps);
+    }
+}
+
+fn open_position(
+    keys: &MarkerKeys,
+    partition: PartitionHash,
+    text: &str,
+) -> Option<PartitionPosition> {
+    let marker = |text| keys.open(partition, text).ok();
+    let mut fields = text.split('~');
+    let seen = marker(fields.next()?)?;
+    let stage = match fields.next().zip(fields.next()) {
+        None | Some(("f", _)) => Stage::Following,
+        Some(("l", _)) => Stage::Listing,
+        Some(("p", after)) => Stage::Pruning(decode_sort_key(after)),
+        Some(_) => return None,
+    };
+    let unfinished = match fields.next().zip(fields.next()) {
+        Some((first, upto)) => Some((marker(first)?, decode_sort_key(upto))),
+        None => None,
+    };
+    Some(PartitionPosition {
+        stage,
+        seen,
+        unfinished,
+        stamps: Vec::new(),
+    })
+}
+
 impl Render for ListEventIds {
     type Feed = PartitionsFeed;
 
@@ -162,9 +245,15 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use troupe_base::clock::WallMs;
-    use troupe_base::ids::SortKey;
+    use troupe_base::ids::{PartitionKey, SortKey};
 
-    const PARTITIONS: [PartitionHash; 2] = [PartitionHash([1; 16]), PartitionHash([2; 16])];
+    fn partitions() -> [Partition; 2] {
+        ["a", "b"].map(|key| Partition::new(BucketId([2; 32]), PartitionKey::new(key).unwrap()))
+    }
+
+    fn open(id: &str) -> Option<Vec<PartitionPosition>> {
+        ids().open_id(&partitions(), id, None)
+    }
 
     fn ids() -> ListEventIds {
         ListEventIds::new(TokenKey::new(&[1; 32]), BucketId([2; 32]))
@@ -183,17 +272,25 @@ mod tests {
             stamps,
         };
         let joined = [
-            ids().seal_id(&[(PARTITIONS[0], position(vec![stamp_of(3, 1)]))]),
-            ids().seal_id(&[(PARTITIONS[1], position(Vec::new()))]),
-            ids().of_stamp(PARTITIONS[0], stamp_of(3, 2)),
+            ids().seal_id(&[(partitions()[0].hash, position(vec![stamp_of(3, 1)]))]),
+            ids().seal_id(&[(partitions()[1].hash, position(Vec::new()))]),
+            ids().of_stamp(partitions()[0].hash, stamp_of(3, 2)),
         ];
         assert_eq!(
-            ids().open_id(&PARTITIONS, &joined.join(".")),
+            open(&joined.join(".")).unwrap(),
             [
                 position(vec![stamp_of(3, 1), stamp_of(3, 2)]),
                 position(Vec::new())
             ]
         );
+    }
+
+    /// Regression: the new stamp passed for the cursor, so the client was told of no loss.
+    #[test]
+    fn an_id_of_another_cluster_stays_foreign_if_a_stamp_of_this_one_is_joined() {
+        let other = ListEventIds::new(TokenKey::new(&[9; 32]), BucketId([2; 32]));
+        let parts = [other, ids()].map(|it| it.of_stamp(partitions()[0].hash, stamp_of(3, 1)));
+        assert_eq!(open(&parts.join(".")), None);
     }
 
     proptest! {
@@ -209,8 +306,8 @@ mod tests {
                 unfinished: upto.map(|upto| (marker(2), SortKey::new(&upto).ok())),
                 stamps: (0..stamps).map(|at| stamp_of(nodes, at)).collect(),
             };
-            let id = ids().seal_id(&[(PARTITIONS[0], position.clone())]);
-            let opened = ids().open_id(&PARTITIONS, &id);
+            let id = ids().seal_id(&[(partitions()[0].hash, position.clone())]);
+            let opened = open(&id).unwrap();
             prop_assert_eq!(opened, [position, PartitionPosition::default()]);
         }
     }

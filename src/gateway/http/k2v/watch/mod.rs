@@ -12,7 +12,7 @@ mod list;
 mod stream;
 
 pub use bucket::BucketEventIds;
-pub(super) use list::ListEventIds;
+pub use list::ListEventIds;
 
 use super::request::{null_is_false, parse};
 use super::service::{Admitted, Outcome, Service};
@@ -26,11 +26,14 @@ use actix_web::http::Method;
 use bucket::BucketEvents;
 use serde::Deserialize;
 use std::collections::BTreeSet;
+use stream::Rendered;
 use troupe_base::ids::{Partition, PartitionKey};
+use troupe_causality::{HistoryStamp, NodeTag, StoreChange};
+use troupe_polls::feed::PartitionPosition;
 
 /// Only the request is checked here. Whatever fails later is an `error` event: an `EventSource`
 /// reconnects after a stream that ends, but gives up after any other status than 200.
-pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let is_in_body = request.head.method() == Method::POST;
     let query = if is_in_body {
         WatchQuery::from_body(request.body)?
@@ -47,6 +50,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let last_id = header
         .or(query.last_event_id.as_deref())
         .unwrap_or_default();
+    id_parts::check_size(last_id)?;
 
     let Some(keys) = query.keys()? else {
         let asked = query.prefix.as_deref().unwrap_or_default();
@@ -55,8 +59,11 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         }
         let prefix = request.grant.partition_prefix(asked)?;
         request.count(None);
-        let source = BucketEvents::resume(service, request, prefix, last_id);
-        return Ok(Outcome::Now(stream::respond(service, request, source)));
+        let response = match BucketEvents::resume(service, request, prefix, last_id).await {
+            Ok(source) => stream::respond(service, request, source),
+            Err(error) => stream::fail(request, &error),
+        };
+        return Ok(Outcome::Now(response));
     };
 
     let partitions: Vec<Partition> = keys
@@ -67,15 +74,35 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         request.count(Some(partition));
     }
 
-    // A long list takes as much memory as several polls, and counts as so many.
-    let bytes: usize = partitions
-        .iter()
-        .map(|partition| WATCHED_PARTITION_BYTES + partition.key.as_str().len())
-        .sum();
+    let events = ListEventIds::new(request.control.token_key.clone(), request.grant.bucket());
+    let positions = match events.resume(service, request, &partitions, last_id).await {
+        Ok(positions) => positions,
+        Err(error) => return Ok(Outcome::Now(stream::fail(request, &error))),
+    };
+    let watched: Vec<_> = partitions.into_iter().zip(positions).collect();
+
+    // A long list or id takes as much memory as several polls, and counts as so many.
+    let bytes = last_id.len() + watched.iter().map(watched_bytes).sum::<usize>();
     let share = request.grant.weigh(bytes / UNCOUNTED_BYTES_MAX)?;
-    let source = ListEventIds::resume(service, request, partitions, last_id, query.prune);
+
+    let layout_changes = service.control.layout_changes();
+    let source = Rendered {
+        feed: service
+            .replicas
+            .partitions_feed(layout_changes, watched, query.prune),
+        events,
+        has_id: !last_id.is_empty(),
+    };
     let response = stream::respond(service, request, source);
     Ok(Outcome::Now(share.into_iter().fold(response, hold)))
+}
+
+/// A stamp is in the id once, but in memory once for each of its partitions.
+fn watched_bytes((partition, position): &(Partition, PartitionPosition)) -> usize {
+    let changes = position.stamps.iter().flat_map(HistoryStamp::changes);
+    let stamp_bytes =
+        size_of_val(&position.stamps[..]) + changes.count() * size_of::<(NodeTag, StoreChange)>();
+    WATCHED_PARTITION_BYTES + partition.key.as_str().len() + stamp_bytes
 }
 
 /// What to follow. Unknown fields are refused: a misspelt one would follow the whole bucket.

@@ -14,9 +14,9 @@ use crate::http::k2v::rules::check_serving;
 use crate::http::k2v::service::{Admitted, Service};
 use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE};
 use crate::http::response_budget::ResponseBudget;
-use actix_web::HttpResponse;
 use actix_web::body::MessageBody;
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use actix_web::{HttpResponse, HttpResponseBuilder};
 use bytes::Bytes;
 use futures_util::stream::unfold;
 use std::convert::Infallible;
@@ -100,7 +100,20 @@ pub(super) fn respond(
         let chunk = stream.next_chunk().await?;
         Some((Ok::<_, Infallible>(chunk), stream))
     });
+    head().streaming(chunks)
+}
 
+/// A 200 response whose only event is an error.
+pub(super) fn fail(request: &Admitted<'_>, error: &ApiError) -> HttpResponse {
+    request.grant.log_stream_failure(error);
+    head().body(error_event(
+        error,
+        request.region,
+        request.head.uri().path(),
+    ))
+}
+
+fn head() -> HttpResponseBuilder {
     HttpResponse::Ok()
         .insert_header((CONTENT_TYPE, "text/event-stream"))
         // Proxies must neither cache nor compress the stream, and nginx must not buffer it.
@@ -108,7 +121,17 @@ pub(super) fn respond(
         .insert_header(("x-accel-buffering", "no"))
         // A stream ends only for a reason that also ends the use of its connection.
         .force_close()
-        .streaming(chunks)
+        .take()
+}
+
+fn error_event(error: &ApiError, region: &str, raw_path: &str) -> Vec<u8> {
+    let body = error
+        .response(region, raw_path)
+        .into_body()
+        .try_into_bytes();
+    let mut out = Vec::new();
+    push_error(&mut out, &body.unwrap_or_default());
+    out
 }
 
 struct EventStream<R: Render> {
@@ -158,12 +181,7 @@ impl<R: Render> EventStream<R> {
         // revocation.
         if let Err(error) = self.check_grant().and(filled) {
             self.grant.log_stream_failure(&error);
-            let body = error
-                .response(&self.region, &self.raw_path)
-                .into_body()
-                .try_into_bytes();
-            out = Vec::new();
-            push_error(&mut out, &body.unwrap_or_default());
+            out = error_event(&error, &self.region, &self.raw_path);
             self.state = State::Over;
         }
         Some(out.into())
