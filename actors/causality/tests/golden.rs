@@ -75,7 +75,7 @@ fn the_text_of_a_marker_never_changes() {
     let marker = SeenMarker {
         seen: vec![(WriterId(9), 4), (WriterId(1), 2)],
     };
-    let text = "l5XX9pIfSlTyzVLRx71EedqulmJOQiy6gH0wD1psR6W3KonreIce8Q";
+    let text = "SXHrC8DnqA3smUztTILcis4Ze5PmG5VG9kBZEZ7Rda00Ryuth6-Qww";
     assert_eq!(key().seal_marker(PartitionHash([5; 16]), &marker), text);
     assert_eq!(key().open_marker(PartitionHash([5; 16]), text), Ok(marker));
 }

@@ -68,7 +68,6 @@ const KNOWN_BUGS: &[&str] = &[
     "PauseUnnoticed --scenario Clocks",
     "HistoryNotAdopted --scenario Rollbacks",
     "ComparedHistoryNotAdopted --scenario Rollbacks --nodes 2 --episodes 20",
-    "HandOverLeavesNoChange --scenario Rollbacks --nodes 2 --episodes 20",
     "IdleReadCountsAsReceived --scenario Rollbacks --nodes 1 --episodes 20",
     "ItemsSentBeforeTheirStamp --scenario Rollbacks --nodes 1",
 ];

@@ -1,12 +1,18 @@
 //! Moments of a rollback that the simulator's scenario `Rollbacks` does not reach.
 
+use crate::queues::simulate_with_limits;
 use crate::watches::follower::list_feed;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, Value};
+use troupe_control::layout::ShardSet;
 use troupe_control::{Command, KeyId, Limits, SecretKey};
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent};
+use troupe_quorum::history::vouched_shards;
+use troupe_quorum::message::{HistoryPurpose, HistoryQuery};
+use troupe_shard::ShardLimits;
 use troupe_test_engines::{BUCKET, Cluster, partition, with_cluster};
 
 const GATEWAY: usize = 3;
@@ -92,4 +98,26 @@ fn a_stamp_that_is_dated_in_the_future_signs_users_out_only_once() {
         assert!(first.is_some());
         assert_eq!(revoked_after_a_report().await, first);
     });
+}
+
+/// Regression: a former replica without further writes vouched for what its successor had lost.
+#[test]
+fn a_history_that_was_handed_over_vouches_for_no_later_stamp() {
+    let vouches = |mutation| {
+        simulate_with_limits(1, ShardLimits::default(), mutation, async |cluster| {
+            let replicas = &cluster.nodes[0].replicas;
+            let query = HistoryQuery {
+                shards: ShardSet::ALL,
+                changes: Vec::new(),
+                purpose: HistoryPurpose::HandOver,
+            };
+            let entries = replicas.router().own_history(&query).await.entries;
+
+            let stamp = replicas.stamp(&partition("pk")).await;
+            let read = stamp.expect("the node is up").read;
+            read.missing(|change| !vouched_shards(&entries, change).is_empty()) == 0
+        })
+    };
+    assert!(!vouches(None));
+    assert!(vouches(Some(Mutation::HandOverLeavesNoChange)));
 }
