@@ -370,6 +370,10 @@ impl PartitionsFeed {
             upto: upto.as_ref(),
             kept: &kept,
         });
+
+        // A kept key may have been deleted, collected, and written again after the last read. The
+        // client then still has the deleted value, which one more read replaces before `ready`.
+        self.partitions[at].is_due = upto.is_none();
         self.partitions[at].position.stage = if upto.is_some() {
             Stage::Pruning(upto)
         } else {

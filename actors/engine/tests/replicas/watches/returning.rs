@@ -323,6 +323,28 @@ fn a_pruning_device_gets_past_the_key_of_a_collected_tombstone() {
 }
 
 #[test]
+fn a_pruning_device_keeps_no_deleted_value_of_a_key_that_is_written_again_meanwhile() {
+    simulate(1, None, async |mut store| {
+        let mut device = Device::<PartitionPositions>::default();
+        device.connect(&store, 0, true, usize::MAX).await;
+        store.write(0, None).await;
+        store.expire().await;
+
+        // The first page finds the marker expired, and the second one reads the changes.
+        let replicas = &store.cluster.nodes[0].replicas;
+        let mut feed = list_feed(replicas, &["pk"], &device.position, true);
+        for _ in 0..2 {
+            let mut apply = |event: FeedEvent<'_, _>| device.apply(&event);
+            assert_eq!(feed.next_page(usize::MAX, &mut apply).await, Ok(false));
+        }
+        store.write(0, Some(1)).await;
+
+        assert!(device.receive(feed, usize::MAX).await);
+        assert_eq!(device.copy, store.items);
+    });
+}
+
+#[test]
 fn lost_outranks_expired_at_every_point_of_a_listing_unless_one_replica_of_three_was_restored() {
     for (restored, is_lost) in [(1, false), (2, true)] {
         simulate(3, None, async move |store| {
