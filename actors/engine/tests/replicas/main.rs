@@ -13,6 +13,7 @@ mod hangs;
 mod healed;
 mod history;
 mod holds;
+mod incomplete;
 mod index;
 mod items;
 mod leaders;

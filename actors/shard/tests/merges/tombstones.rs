@@ -1,6 +1,7 @@
 //! Tombstone collection.
 
 use super::*;
+use troupe_causality::SeenMarker;
 
 /// Collects a tombstone, and returns the writes of that batch.
 fn collect(replica: &mut Replica) -> Vec<Write> {
@@ -137,4 +138,26 @@ fn only_a_merge_that_removes_the_last_value_raises_the_collection_horizon() {
     replica.merge(&states("k", &Item::empty(), context(&[(THEIRS, 5)])));
     replica.commit();
     assert!(replica.meta.unwrap().collected_upto >= Position(NOW.0));
+}
+
+#[test]
+fn a_marker_from_before_a_collection_stays_expired_after_a_restart() {
+    let poll = |core: &ShardCore, marker: &SeenMarker| {
+        let changes = core.changes(NOW, item_key("k").partition, &KeyRange::all(), marker);
+        changes.map(|changes| changes.marker)
+    };
+    let mut replica = Replica::new();
+    replica.merge(&states("k", &value(THEIRS, 4, b"v"), Context::empty()));
+    replica.commit();
+    let marker = poll(&replica.core, &SeenMarker::default()).unwrap();
+    collect(&mut replica);
+    replica.commit();
+
+    // The second epoch stands for a crash.
+    for epoch in [Epoch(1), Epoch(2)] {
+        let meta = replica.meta.clone();
+        let limits = ShardLimits::default();
+        let core = ShardCore::open(index(), NODE, meta, epoch, limits, FENCE, [8; 32]);
+        assert_eq!(poll(&core, &marker), Err(PollError::MarkerExpired));
+    }
 }

@@ -1,0 +1,68 @@
+//! What a replica may not do before it is complete.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+use troupe_causality::{Context, SeenMarker};
+use troupe_control::layout::{Layout, LayoutParameters, ShardSet, StagedRole};
+use troupe_integrity::adoption;
+use troupe_quorum::ReadError;
+use troupe_shard::Transition;
+use troupe_store::range::KeyRange;
+use troupe_test_engines::{
+    Cluster, layout_of_copies, partition, until, with_cluster, with_paused_time,
+};
+
+#[test]
+fn a_replica_that_lost_a_write_confirms_no_read_of_one_that_missed_it() {
+    with_cluster(async |cluster| {
+        // Node 0 has missed the write, and node 1 has lost it. So their hashes are equal.
+        cluster.write_only_at(2, "key", Context::empty(), "v").await;
+        let pk = partition("pk");
+        let shards = &cluster.nodes[1].shards;
+        let lost = shards.transition(pk.shard(), Transition::DataLost).await;
+        lost.expect("the shard runs");
+        until(|| !shards.may_read(pk.shard())).await;
+        cluster.sever(2);
+
+        for at in [0, 1, 3] {
+            let replicas = &cluster.nodes[at].replicas;
+            let changes = replicas.changes(&pk, KeyRange::all(), SeenMarker::default());
+            let errors = [
+                cluster.item(at, "key").await.err(),
+                cluster.range(at, KeyRange::all()).await.err(),
+                cluster.index(at).await.err(),
+                changes.await.err(),
+            ];
+            assert_eq!(
+                errors,
+                [const { Some(ReadError::Unavailable) }; 4],
+                "through node {at}"
+            );
+        }
+    });
+}
+
+#[test]
+fn a_new_replica_waits_for_the_history_of_a_silent_source() {
+    with_paused_time(async {
+        // The gateway gets a capacity.
+        let first = layout_of_copies(3, 4, 3).version().clone();
+        let (gateway, role) = first.roles.last_key_value().expect("there are four");
+        let mut role = role.clone();
+        role.capacity_bytes = Some(1_000_000_000);
+        let change = [(gateway, &StagedRole::Assign(role))];
+        let next = first.next(change, LayoutParameters::replicated(3));
+        let versions = [first, next.expect("an assignment")].map(Arc::new);
+        let cluster = Cluster::with_layout(Layout::of(versions, BTreeMap::new(), 0), 4).await;
+        let router = cluster.nodes[3].replicas.router();
+
+        cluster.sever(0);
+        assert!(!adoption::after_sync(router, 2, &ShardSet::ALL).await);
+
+        cluster.reconnect(0);
+        sleep(Duration::from_secs(1)).await;
+        assert!(adoption::after_sync(router, 2, &ShardSet::ALL).await);
+    });
+}
