@@ -10,6 +10,7 @@
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
 //! | [`process`] | the clocks that any code of a process may read without a handle |
 //! | [`mutation`](mod@mutation) | known bugs that tests switch on |
+//! | [`knob`] | limits that the simulator lowers |
 //! | [`request_context`] | the request that a task works for: its id, its account and its waits |
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
 //! | [`probation`] | how long a disk or a link that has failed is distrusted |
@@ -29,6 +30,7 @@ pub mod cluster_time;
 pub mod format;
 pub mod ids;
 pub mod job;
+pub mod knob;
 pub mod limits;
 pub mod machine;
 pub mod mutation;

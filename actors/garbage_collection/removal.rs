@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey};
 use troupe_base::job;
+use troupe_base::knob::Knob;
 use troupe_base::limits::{ANTI_ENTROPY_REMOVED_ROWS, ANTI_ENTROPY_RETRY_MS};
 use troupe_shard::{Removal, Shards, StoredShards, Transition};
 use troupe_store::segments::Segment;
@@ -59,13 +60,14 @@ pub fn rows_of(
     // The row check gives every item a partition. Otherwise some would stay behind.
     let snapshot = shards.view(shard)?.snapshot;
 
+    let rows_max = Knob::AntiEntropyRemovedRows.or(ANTI_ENTROPY_REMOVED_ROWS);
     let mut keys: Vec<ItemKey> = Vec::new();
     let take = |keys: &mut Vec<ItemKey>, partition, name: &str| {
         keys.extend(SortKey::new(name).map(|sort_key| ItemKey {
             partition,
             sort_key,
         }));
-        if keys.len() < ANTI_ENTROPY_REMOVED_ROWS {
+        if keys.len() < rows_max {
             ControlFlow::Continue(())
         } else {
             ControlFlow::Break(())
@@ -79,7 +81,7 @@ pub fn rows_of(
         snapshot.scan_segment(segment, None, &mut |partition, name, _| {
             take(&mut keys, partition, name)
         })?;
-        if keys.len() >= ANTI_ENTROPY_REMOVED_ROWS {
+        if keys.len() >= rows_max {
             break;
         }
     }

@@ -33,6 +33,7 @@ use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{ItemKey, NodeId, ShardIndex};
+use troupe_base::knob::Knob;
 use troupe_base::limits::{
     LANE_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES,
     SHARD_YIELD_MESSAGES, SMALL_WRITE_COST_MAX,
@@ -182,7 +183,7 @@ impl ActorFuture<ShardActor> for RequestTurns {
         task: &mut task::Context<'_>,
     ) -> Poll<()> {
         shard.turn_bytes = 0;
-        for _ in 0..SHARD_YIELD_MESSAGES {
+        for _ in 0..Knob::ShardYieldMessages.or(SHARD_YIELD_MESSAGES) {
             // The result of the row check comes through the mailbox, so this is polled again after
             // it.
             if shard.paused.is_some() {

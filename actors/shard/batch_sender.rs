@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use troupe_base::ids::{NodeId, ShardIndex, WriterId};
+use troupe_base::knob::Knob;
 use troupe_base::limits::{
     MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PEER_TICK_MS, PIECE_BYTES_MAX,
     UNSHARED_WRITERS_MERGES_MAX, WRITE_TIMEOUT_S,
@@ -292,7 +293,7 @@ impl MergeSender {
     }
 
     fn send(self: &Arc<Self>, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {
-        let link = if body.len() < MERGE_BULK_BYTES_MIN {
+        let link = if body.len() < Knob::MergeBulkBytes.or(MERGE_BULK_BYTES_MIN) {
             Link::Request
         } else {
             Link::Bulk

@@ -13,6 +13,7 @@ use std::sync::{
 };
 use tokio::sync::Notify;
 use troupe_base::ids::{BucketId, PartitionKey, SortKey};
+use troupe_base::knob::Knob;
 use troupe_base::limits::{
     CHANGE_LOG_BYTES_MAX, CHANGE_LOG_SCAN_MAX, CHANGE_LOGS_BYTES_MAX, CHANGE_OVERFLOW_DIVISOR,
 };
@@ -210,7 +211,9 @@ impl ChangeLogs {
 
 impl LogTable {
     fn log_bytes_max(&self) -> usize {
-        CHANGE_LOG_BYTES_MAX.min(CHANGE_LOGS_BYTES_MAX / self.logs.len().max(1))
+        Knob::ChangeLogBytes
+            .or(CHANGE_LOG_BYTES_MAX)
+            .min(CHANGE_LOGS_BYTES_MAX / self.logs.len().max(1))
     }
 }
 
@@ -271,7 +274,10 @@ impl ChangeLog {
 
         let mut changes = Vec::new();
         let mut bytes = 0;
-        for (_, change) in unread.by_ref().take(CHANGE_LOG_SCAN_MAX) {
+        for (_, change) in unread
+            .by_ref()
+            .take(Knob::ChangeLogScan.or(CHANGE_LOG_SCAN_MAX))
+        {
             if change.0.as_str().starts_with(prefix) {
                 changes.push(change.clone());
                 bytes += change_bytes(change);

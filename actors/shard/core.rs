@@ -28,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
+use troupe_base::knob::Knob;
 use troupe_base::limits::{
     BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT, PROPOSAL_BYTES_MAX,
     RECENT_CHANGES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX, SHARD_WRITES_IN_FLIGHT_MAX,
@@ -814,7 +815,7 @@ impl ShardCore {
     }
 
     fn admit_batch(&self) -> Result<(), WriteError> {
-        if self.in_flight.len() < SHARD_WRITES_IN_FLIGHT_MAX {
+        if self.in_flight.len() < Knob::ShardWritesInFlight.or(SHARD_WRITES_IN_FLIGHT_MAX) {
             Ok(())
         } else {
             Err(WriteError::Overloaded)

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
 use troupe_base::ids::{ItemKey, PartitionHash, ShardIndex, SortKey, WriterId};
+use troupe_base::knob::Knob;
 use troupe_base::limits::{HEAD_SCAN_COST_MAX, ITEM_COST, SORT_KEY_BYTES_MAX};
 use troupe_base::mutation;
 use troupe_causality::Item;
@@ -63,7 +64,7 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
                 let item = row
                     .ok()
                     .map(|row| row.item)
-                    .filter(|_| *cost <= HEAD_SCAN_COST_MAX);
+                    .filter(|_| *cost <= Knob::HeadScanCost.or(HEAD_SCAN_COST_MAX));
                 *cost += ITEM_COST + item.as_ref().map_or(0, Item::encoded_bytes);
 
                 if let Some(tombstone) = item.as_ref().filter(|item| item.is_tombstone()) {

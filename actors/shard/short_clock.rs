@@ -10,6 +10,7 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use std::collections::BTreeSet;
 use std::hash::Hasher;
 use troupe_base::ids::WriterId;
+use troupe_base::knob::Knob;
 use troupe_base::limits::NAMED_WRITERS_MAX;
 use troupe_causality::{CLOSED, Context};
 
@@ -53,7 +54,7 @@ pub(super) fn shorten(
     open.sort_unstable();
     let before = open
         .into_iter()
-        .nth_back(NAMED_WRITERS_MAX)
+        .nth_back(Knob::NamedWriters.or(NAMED_WRITERS_MAX))
         .map_or(0, |newest_omitted| newest_omitted + 1);
 
     let is_omitted =

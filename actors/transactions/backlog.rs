@@ -7,6 +7,7 @@ use crate::group::{QueuedTransaction, group_size};
 use std::collections::BTreeMap;
 use troupe_base::account::{Account, FairQueue};
 use troupe_base::ids::PartitionHash;
+use troupe_base::knob::Knob;
 use troupe_base::limits::{
     CONDITIONAL_ITEMS_MAX, CONDITIONAL_QUEUE_MAX, ITEM_COST, LARGE_READ_KEPT_MS, LARGE_READS_MAX,
     SHARED_GROUP_COST_MAX, SMALL_WRITE_COST_MAX,
@@ -46,7 +47,7 @@ impl<C> Backlog<C> {
     /// Adds a transaction. If the backlog is full, returns one of the account that has the most.
     pub(super) fn push(&mut self, entry: BacklogEntry<C>) -> Option<BacklogEntry<C>> {
         self.queue.push(entry.account, entry);
-        let is_full = self.queue.len() > CONDITIONAL_QUEUE_MAX;
+        let is_full = self.queue.len() > Knob::ConditionalQueue.or(CONDITIONAL_QUEUE_MAX);
         is_full
             .then(|| self.queue.pop_heaviest())
             .flatten()

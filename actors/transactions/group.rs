@@ -13,6 +13,7 @@ use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
+use troupe_base::knob::Knob;
 use troupe_base::limits::{CONDITIONAL_GROUP_BYTES_MAX, CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS};
 use troupe_base::mutation;
 use troupe_causality::{Context, Item};
@@ -62,7 +63,7 @@ pub(crate) fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>)
             .sum::<usize>();
 
         let is_full = (items + taken).max(requests + 1) > CONDITIONAL_ITEMS_MAX
-            || bytes > CONDITIONAL_GROUP_BYTES_MAX;
+            || bytes > Knob::ConditionalGroupBytes.or(CONDITIONAL_GROUP_BYTES_MAX);
         if requests > 0 && is_full {
             break;
         }

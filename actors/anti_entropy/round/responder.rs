@@ -6,6 +6,7 @@ use crate::message::{
 use crate::replica::{FetchedStates, LocalReplica, Span};
 use std::ops::ControlFlow;
 use troupe_base::ids::{ItemKey, ShardIndex};
+use troupe_base::knob::Knob;
 use troupe_base::limits::{
     ANTI_ENTROPY_LIST_ROWS, ANTI_ENTROPY_LISTED_KEYS_MAX, ANTI_ENTROPY_SCAN_ROWS_MAX,
     ANTI_ENTROPY_STATES_BYTES_MAX,
@@ -31,10 +32,10 @@ pub struct ResponseLimits {
 impl Default for ResponseLimits {
     fn default() -> ResponseLimits {
         ResponseLimits {
-            list_rows: ANTI_ENTROPY_LIST_ROWS,
-            scan_rows: ANTI_ENTROPY_SCAN_ROWS_MAX,
-            response_rows: ANTI_ENTROPY_LISTED_KEYS_MAX,
-            states_bytes: ANTI_ENTROPY_STATES_BYTES_MAX,
+            list_rows: Knob::AntiEntropyListRows.or(ANTI_ENTROPY_LIST_ROWS),
+            scan_rows: Knob::AntiEntropyScanRows.or(ANTI_ENTROPY_SCAN_ROWS_MAX),
+            response_rows: Knob::AntiEntropyListedKeys.or(ANTI_ENTROPY_LISTED_KEYS_MAX),
+            states_bytes: Knob::AntiEntropyStatesBytes.or(ANTI_ENTROPY_STATES_BYTES_MAX),
         }
     }
 }

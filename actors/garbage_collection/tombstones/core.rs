@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::time::Instant;
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey, WriterId};
+use troupe_base::knob::Knob;
 use troupe_base::limits::{ANTI_ENTROPY_REMOVED_ROWS, TOMBSTONE_STEP_ROWS};
 use troupe_shard::StoredShards;
 use troupe_shard::may_collect;
@@ -105,7 +106,7 @@ impl Sweep {
         let view = shards.view_of(self.shard, SegmentSet::NONE)?;
 
         let mut page = SweepPage::default();
-        let mut rows_left = TOMBSTONE_STEP_ROWS;
+        let mut rows_left = Knob::TombstoneStepRows.or(TOMBSTONE_STEP_ROWS);
         while rows_left > 0 && page.rows.len() < ANTI_ENTROPY_REMOVED_ROWS {
             let Some((partition, rest)) = &mut self.current else {
                 self.next_partition(&view.snapshot, &mut rows_left)?;

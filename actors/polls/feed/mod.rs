@@ -10,6 +10,7 @@ pub use bucket::{BucketFeed, BucketPosition};
 pub use partitions::{PartitionPosition, PartitionPositions, PartitionsFeed, Stage};
 
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
+use troupe_base::knob::Knob;
 use troupe_base::limits::{WATCH_ID_INTERVAL_BYTES, WATCH_ITEM_BYTES_FIXED};
 use troupe_causality::Item;
 use troupe_quorum::ReadError;
@@ -59,7 +60,7 @@ impl UnmarkedBytes {
     /// Counts an item, and returns its key if a position is to follow it.
     fn add(&mut self, sort_key: &str, item: &Item<'_>) -> Option<SortKey> {
         self.0 += WATCH_ITEM_BYTES_FIXED + weight(sort_key, item);
-        if self.0 < WATCH_ID_INTERVAL_BYTES {
+        if self.0 < Knob::WatchIdIntervalBytes.or(WATCH_ID_INTERVAL_BYTES) {
             return None;
         }
         self.0 = 0;

@@ -20,7 +20,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_base::limits::{COUNT_REPAIRS_MAX, INDEX_PAGE_ROWS_MAX};
+use troupe_base::limits::COUNT_REPAIRS_MAX;
 use troupe_control::layout::Layout;
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
@@ -133,7 +133,8 @@ async fn read_own_page(
     reader: &mut LocalIndexReader,
 ) -> Result<(), ReadError> {
     let shards = router.shards();
-    let page = local_replica::fetch_index_page(shards, bucket, range, INDEX_PAGE_ROWS_MAX).await?;
+    let rows_max = PageLimits::default().index_rows_max;
+    let page = local_replica::fetch_index_page(shards, bucket, range, rows_max).await?;
     let has_more = page.upto.is_some();
     reader.page(page);
 
@@ -231,13 +232,13 @@ async fn partitions_at(
     bucket: BucketId,
     range: &KeyRange,
 ) -> Option<PartitionsPage> {
+    let rows_max = PageLimits::default().index_rows_max;
     if node == router.node() {
-        let page =
-            local_replica::partitions(router.shards(), bucket, range, INDEX_PAGE_ROWS_MAX).await;
+        let page = local_replica::partitions(router.shards(), bucket, range, rows_max).await;
         return local_replica::or_log(page);
     }
 
-    let rows_max = u32::try_from(INDEX_PAGE_ROWS_MAX).unwrap_or(u32::MAX);
+    let rows_max = u32::try_from(rows_max).unwrap_or(u32::MAX);
     let message = Message::PartitionsPage {
         bucket,
         range: WireRange::of(range),

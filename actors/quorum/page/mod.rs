@@ -8,6 +8,7 @@ pub mod partitions;
 
 use std::collections::BTreeSet;
 use troupe_base::ids::SortKey;
+use troupe_base::knob::Knob;
 use troupe_base::limits::{INDEX_PAGE_ROWS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, PAGE_SIBLINGS_MAX};
 use troupe_base::mutation;
 use troupe_causality::Item;
@@ -30,10 +31,10 @@ pub struct PageLimits {
 impl Default for PageLimits {
     fn default() -> PageLimits {
         PageLimits {
-            items_max: PAGE_ITEMS_MAX,
+            items_max: Knob::PageItems.or(PAGE_ITEMS_MAX),
             bytes_max: PAGE_BYTES_MAX,
             item_bytes_max: usize::MAX,
-            index_rows_max: INDEX_PAGE_ROWS_MAX,
+            index_rows_max: Knob::IndexPageRows.or(INDEX_PAGE_ROWS_MAX),
         }
     }
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::ids::ShardIndex;
+use troupe_base::knob::Knob;
 use troupe_base::limits::{
     OFFER_DELAY_US_MAX, PROPOSAL_BYTES_PER_MS, PROPOSAL_KEPT_BYTES_MAX, STALL_CHECK_MS,
     STALLED_AFTER_MS, VOTE_WAIT_MS,
@@ -98,7 +99,8 @@ impl Leader {
             // Replicas keep a proposal in memory until they learn that it is finished. An empty
             // group tells them.
             let shards = self.router.shards();
-            let is_large = shards.register(self.shard).bytes() > PROPOSAL_KEPT_BYTES_MAX;
+            let is_large = shards.register(self.shard).bytes()
+                > Knob::ProposalKeptBytes.or(PROPOSAL_KEPT_BYTES_MAX);
             if is_large && !shards.lane().is_stalled() {
                 // A failure leaves the proposal to `finish_idle_proposals`.
                 let _ = self.decide(&[], None).await;

@@ -6,6 +6,7 @@
 
 use crate::lane::{Batch, Owner};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use troupe_base::knob::Knob;
 use troupe_base::limits::{GROUP_BATCHES_MAX, GROUP_BYTES_MAX};
 
 /// Batches in the order of arrival.
@@ -53,7 +54,7 @@ impl<B> BatchQueue<B> {
             .skip(1)
             .map(|batch| batch.bytes)
             .fold(0, usize::saturating_add);
-        self.0.len() <= GROUP_BATCHES_MAX && bytes <= GROUP_BYTES_MAX
+        self.0.len() <= Knob::GroupBatches.or(GROUP_BATCHES_MAX) && bytes <= GROUP_BYTES_MAX
     }
 
     /// The indices of the next group's batches.
@@ -76,7 +77,7 @@ impl<B> BatchQueue<B> {
         let mut bytes = 0_usize;
         while let Some((of_batch, at)) = heads.pop_first() {
             bytes = bytes.saturating_add(of_batch);
-            if chosen.len() == GROUP_BATCHES_MAX || bytes > GROUP_BYTES_MAX {
+            if chosen.len() == Knob::GroupBatches.or(GROUP_BATCHES_MAX) || bytes > GROUP_BYTES_MAX {
                 break;
             }
             chosen.insert(at);
