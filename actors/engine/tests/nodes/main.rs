@@ -8,7 +8,9 @@
 
 mod clients;
 mod disk;
+mod durable;
 mod history;
+mod limits;
 mod machine;
 mod network;
 mod node;
@@ -19,6 +21,7 @@ mod plan;
 mod replica;
 mod rest;
 mod run;
+mod sample;
 mod takeover;
 mod trace;
 mod world;
@@ -191,20 +194,32 @@ fn a_seed_gives_the_same_trace_of_real_nodes() {
 
 #[test]
 fn real_nodes_keep_their_promises_under_faults() {
-    assert_all_hold(tried("--search 24", "--nodes 3 --episodes 3"));
+    assert_all_hold(tried("--search 24", "--nodes 3 --episodes 3 --pace usual"));
 }
 
 #[test]
 #[ignore = "long: run `.ci/run simulator`"]
 fn real_nodes_refill_and_move_all_their_shards() {
-    assert_all_hold("--shards all --nodes 4 --episodes 3 --only LayoutChange,LostDisk");
+    assert_all_hold(
+        "--shards all --nodes 4 --episodes 3 --limits usual --only LayoutChange,LostDisk",
+    );
+}
+
+#[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn real_nodes_keep_their_promises_with_all_their_shards() {
+    for scenario in ["Faults", "Days", "Rollbacks"] {
+        assert_all_hold(&format!(
+            "--shards all --nodes 3 --episodes 4 --limits usual --scenario {scenario}"
+        ));
+    }
 }
 
 #[test]
 fn a_day_that_loses_nothing_costs_nothing() {
     assert_all_hold(tried(
         "--scenario Days --search 12",
-        "--scenario Days --nodes 1",
+        "--scenario Days --nodes 1 --pace usual",
     ));
 }
 

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use tokio::sync::Notify;
 use troupe_base::ids::NodeId;
+use troupe_base::limits::RECENT_CHANGES_MAX;
 use troupe_control::layout::LayoutParameters;
 use troupe_engine::last_time::{TimeSaver, resumed_clock};
 use troupe_engine::{Engine, EngineSettings, EngineStores, EngineTransport};
@@ -179,6 +180,7 @@ impl Node {
             first_parameters,
             limits: ShardLimits {
                 tombstone_delay_ms: plan.tombstone_delay_ms,
+                recent_changes_max: plan.limits.recent_changes_max.unwrap_or(RECENT_CHANGES_MAX),
                 ..ShardLimits::default()
             },
             shard_threads: vec![Arbiter::current()],

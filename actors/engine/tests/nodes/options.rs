@@ -6,11 +6,13 @@ use troupe_base::mutation::Mutation;
 
 const USAGE: &str = "the options are:
   --seed NUMBER
-  --scenario NAME     Faults (the default), Days, Takeovers or Clocks
+  --scenario NAME     Faults (the default), Days, Takeovers, Clocks or Rollbacks
   --nodes NUMBER      1 to 5; by default the seed decides
   --only NAME,NAME    these events and no others
   --workload NAME     this kind of client and no other
   --episodes NUMBER   how many happen; fewer make a failing run shorter
+  --limits NAME       tiny or usual; by default the seed decides
+  --pace NAME         busy or usual; by default the seed decides
   --shards all        background work also visits the empty shards, which is far slower
   --mutation NAME     switches a known bug on; a search ends when it is found
   --search NUMBER     tries so many seeds, and prints a line for each in place of the trace";
@@ -23,6 +25,8 @@ pub(crate) struct Options {
     pub(crate) only: Vec<Event>,
     pub(crate) workload: Option<Workload>,
     pub(crate) episodes: usize,
+    pub(crate) has_tiny_limits: Option<bool>,
+    pub(crate) is_busy: Option<bool>,
     pub(crate) maintains_all_shards: bool,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) search: Option<u64>,
@@ -37,6 +41,8 @@ impl Options {
             only: Vec::new(),
             workload: None,
             episodes: 10,
+            has_tiny_limits: None,
+            is_busy: None,
             maintains_all_shards: false,
             mutation: None,
             search: None,
@@ -58,6 +64,12 @@ impl Options {
                 ("--search", Ok(seeds)) => options.search = Some(seeds),
                 ("--scenario", _) => options.scenario = named(&Scenario::ALL, value),
                 ("--workload", _) => options.workload = Some(named(&Workload::ALL, value)),
+                ("--limits", _) if matches!(value, "tiny" | "usual") => {
+                    options.has_tiny_limits = Some(value == "tiny");
+                }
+                ("--pace", _) if matches!(value, "busy" | "usual") => {
+                    options.is_busy = Some(value == "busy");
+                }
                 ("--shards", _) if value == "all" => options.maintains_all_shards = true,
                 ("--mutation", _) => options.mutation = Some(named(Mutation::ALL, value)),
                 ("--only", _) => options
@@ -92,6 +104,12 @@ impl fmt::Display for Options {
         if let Some(workload) = self.workload {
             write!(f, " --workload {workload:?}")?;
         }
+        if let Some(is_tiny) = self.has_tiny_limits {
+            write!(f, " --limits {}", if is_tiny { "tiny" } else { "usual" })?;
+        }
+        if let Some(is_busy) = self.is_busy {
+            write!(f, " --pace {}", if is_busy { "busy" } else { "usual" })?;
+        }
         if self.maintains_all_shards {
             write!(f, " --shards all")?;
         }
@@ -112,7 +130,7 @@ fn named<T: Copy + Debug>(all: &[T], name: &str) -> T {
 #[test]
 fn the_printed_options_name_the_same_run() {
     let text = "--scenario Days --seed 7 --nodes 2 --only Night,Sleep --workload Jobs \
-                --shards all --mutation MergeReplaces";
+                --limits tiny --pace usual --shards all --mutation MergeReplaces";
     let options = Options::parse(text);
     assert_eq!(options.only, [Event::Night, Event::Sleep]);
     assert_eq!(Options::parse(&options.to_string()), options);

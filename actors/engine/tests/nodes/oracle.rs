@@ -1,5 +1,6 @@
 //! What clients were promised about items. A value is the number of its write.
 
+use crate::durable;
 use crate::run::{Promise, Run};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -7,10 +8,10 @@ use troupe_base::clock::WallMs;
 use troupe_causality::{Dot, Expiry, Item};
 
 /// How much the nodes' turns may shift a time.
-const EARLY_MS_MAX: u64 = 200;
+pub(crate) const EARLY_MS_MAX: u64 = 200;
 
 /// Nodes know each other's clocks only as well as a faulty link lets them.
-const LATE_MS_MAX: u64 = 15_000;
+pub(crate) const LATE_MS_MAX: u64 = 15_000;
 
 /// How far a date from before a pause lags at least. Gossip that was on its way makes up the rest.
 const PAUSED_MS_MIN: u64 = 10_000;
@@ -165,8 +166,11 @@ impl ItemOracle {
         let token = item.token_context();
         self.check_context(run, key, item, |dot| token.covers(dot));
 
+        let binds = durable::check_read(run, key, item);
         for number in numbers(item) {
-            self.promise(key, number);
+            if binds {
+                self.promise(key, number);
+            }
             let is_overdue = self.of(key)[number]
                 .expires_ms
                 .is_some_and(|at| at + LATE_MS_MAX < began.ms);

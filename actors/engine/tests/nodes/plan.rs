@@ -3,6 +3,7 @@
 //! Each seed has only a few kinds of events and of clients. Those then meet in many orders, and no
 //! other kind hides what they do (Groce and others, "Swarm Testing", 2012).
 
+use crate::limits::TinyLimits;
 use crate::options::Options;
 use std::ops::Range;
 use std::time::Duration;
@@ -37,6 +38,8 @@ pub(crate) enum Workload {
     Transfers,
     Jobs,
     Access,
+    Listeners,
+    Counter,
 }
 
 /// What holds from the first message of a run to its last check.
@@ -195,13 +198,15 @@ impl Scenario {
 }
 
 impl Workload {
-    pub(crate) const ALL: [Workload; 6] = [
+    pub(crate) const ALL: [Workload; 8] = [
         Workload::Notes,
         Workload::Followers,
         Workload::Sessions,
         Workload::Transfers,
         Workload::Jobs,
         Workload::Access,
+        Workload::Listeners,
+        Workload::Counter,
     ];
 }
 
@@ -251,6 +256,9 @@ pub(crate) struct Plan {
     pub(crate) unlucky: usize,
     pub(crate) condition: Option<Condition>,
     pub(crate) workloads: Vec<Workload>,
+    /// One workload meets one or two kinds of events, with a tenth of the usual pauses.
+    pub(crate) is_busy: bool,
+    pub(crate) limits: TinyLimits,
     pub(crate) tombstone_delay_ms: u64,
     /// Whether the nodes also compare and sweep the shards that stay empty, as real ones do.
     pub(crate) maintains_all_shards: bool,
@@ -270,10 +278,13 @@ impl Plan {
             unlucky: random.below(nodes.min(3)),
             condition: scenario.draw_condition(nodes, random),
             workloads: some_of(scenario.workloads().to_vec(), 2, random),
+            is_busy: false,
+            limits: TinyLimits::default(),
             tombstone_delay_ms: *random.pick(&[10_000, TOMBSTONE_DELAY_MS_DEFAULT]),
             maintains_all_shards: options.maintains_all_shards,
             episodes: Vec::new(),
         };
+        plan.draw_pressure(options);
         if let Some(workload) = options.workload {
             plan.workloads = vec![workload];
         }
@@ -285,7 +296,43 @@ impl Plan {
             let episode = plan.next_episode(*random.pick(&events), &mut random);
             plan.episodes.push(episode);
         }
+        plan.keep_awake_while_behind();
         plan
+    }
+
+    /// After a sleep a node dates values by its own clock, until it hears a peer. Nothing is
+    /// promised if that clock is behind, so such a machine hangs instead.
+    fn keep_awake_while_behind(&mut self) {
+        const GOSSIP_MS: u64 = 3000;
+        let mut jumps = self.episodes.clone();
+        jumps.retain(|it| it.event == Event::ClockJump && it.clock_error_ms < 0);
+
+        for episode in &mut self.episodes {
+            let Range { start, end } = episode.time_ms;
+            let is_near =
+                |jump: &Episode| jump.time_ms.start < end + GOSSIP_MS && start < jump.time_ms.end;
+            if episode.event == Event::Sleep && jumps.iter().any(is_near) {
+                episode.event = Event::Hang;
+            }
+        }
+    }
+
+    /// A quarter of the runs are busy, and half have tiny limits.
+    fn draw_pressure(&mut self, options: &Options) {
+        // In these scenarios every call has a deadline, which holds for the usual pace and limits.
+        if matches!(self.scenario, Scenario::Takeovers | Scenario::Rollbacks) {
+            return;
+        }
+
+        // With a generator of its own, `--limits usual` keeps the cluster and the episodes.
+        let mut random = Random::new(!options.seed);
+        self.is_busy = options.is_busy.unwrap_or(random.percent(25));
+        if self.is_busy {
+            self.workloads = vec![*random.pick(&self.workloads)];
+        }
+        if options.has_tiny_limits.unwrap_or(random.percent(50)) {
+            self.limits = TinyLimits::draw(self.scenario, &mut random);
+        }
     }
 
     fn draw_events(&self, only: &[Event], random: &mut Random) -> Vec<Event> {
@@ -297,6 +344,9 @@ impl Plan {
         let mut events = self.scenario.events().to_vec();
         events.retain(is_possible);
         let count = match self.scenario {
+            // With the event that is added below, they are at most two.
+            _ if self.is_busy && (self.nodes > 3 || self.scenario == Scenario::Clocks) => 1,
+            _ if self.is_busy => 1 + random.below(2),
             Scenario::Faults | Scenario::Days => 2 + random.below(3),
             Scenario::Takeovers | Scenario::Clocks => 1 + random.below(2),
             Scenario::Rollbacks => 0,
@@ -413,6 +463,12 @@ impl Plan {
             Some(Condition::OneClockBehind) if machine == self.unlucky => -HOUR_MS,
             _ => 0,
         }
+    }
+
+    /// Whether nothing happens but graceful restarts, one after the other.
+    pub(crate) fn only_restarts(&self) -> bool {
+        let is_restart = |it: &Episode| it.event == Event::Restart;
+        self.scenario == Scenario::Days && self.episodes.iter().all(is_restart)
     }
 
     pub(crate) fn loses_data(&self) -> bool {

@@ -14,7 +14,7 @@ use troupe_store::segments::Segment;
 use troupe_store::{Snapshot, Store};
 use troupe_test_engines::partition;
 
-const READABLE: &str = "a store in memory can be read";
+pub(crate) const READABLE: &str = "a store in memory can be read";
 
 /// What one disk has held so far.
 #[derive(Default)]

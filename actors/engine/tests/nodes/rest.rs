@@ -2,6 +2,7 @@
 
 use crate::clients::{items, partitions};
 use crate::disk::DiskStore;
+use crate::durable::check_outcomes;
 use crate::node::id_of;
 use crate::replica::{audit, state, stored};
 use crate::run::Run;
@@ -23,7 +24,10 @@ fn difference(run: &Run, layout: &Layout, name: &str) -> Option<String> {
     for (machine, store) in run.stores.borrow().iter() {
         let state = state(store, name);
         if layout.is_holder(id_of(*machine), partition(name).shard()) {
-            states.push((state.digest, state.counters));
+            // Each replica deletes expired values by itself, and none before its own clock has
+            // reached them. That changes the counters, but not the digest.
+            let may_lag = name == items::SESSIONS && run.plan.upsets_clocks();
+            states.push((state.digest, (!may_lag).then_some(state.counters)));
         } else if state.rows > 0 {
             return Some(format!("node {machine} still has rows of {name}"));
         }
@@ -70,6 +74,7 @@ pub(crate) fn check(run: &Run, layout: &Layout) {
             audit(run, &store, name);
         }
     }
+    check_outcomes(run, layout);
 }
 
 fn replicas(run: &Run, layout: &Layout, name: &str) -> Vec<Arc<DiskStore>> {

@@ -25,6 +25,8 @@ pub(crate) enum Promise {
     StoreOpens,
     /// An acknowledged write is on the disks of a write quorum.
     WritesAreDurable,
+    /// So is what a read, a poll or a transaction has answered, a request's outcome, and a new key.
+    AnswersAreDurable,
     /// A value that was acknowledged or read stays until a token covers it, or it expires.
     ValuesAreKept,
     /// No read returns what such a value has overwritten, what was refused, or what has expired.
@@ -44,6 +46,10 @@ pub(crate) enum Promise {
     TransactionsAreSerial,
     /// No job is lost, no lease is given twice, and a finished job does not return.
     JobsAreDone,
+    /// No job is taken before its delay or its lease is over.
+    LeasesLast,
+    /// A graceful restart leaves no outcome of a transaction unknown.
+    OutcomesAreKnown,
     /// No node admits credentials that were revoked a minute ago.
     RevocationsHold,
     /// A watch gets ready after a bounded number of pages.
@@ -87,6 +93,8 @@ pub(crate) struct Run {
     pub(crate) next_event_ms: Cell<u64>,
     /// Whether a settled cluster is changing its layout. Clients then hardly pause.
     pub(crate) is_moving: Cell<bool>,
+    /// When the unlucky machine last lost its disk, or got an older one.
+    pub(crate) last_loss_ms: Cell<Option<u64>>,
     /// The first promise that was broken, and how.
     pub(crate) broken: OnceCell<(Promise, String)>,
     now_ms: Cell<u64>,
@@ -103,6 +111,7 @@ impl Run {
             phase: Cell::new(Phase::Founding),
             next_event_ms: Cell::new(0),
             is_moving: Cell::new(false),
+            last_loss_ms: Cell::new(None),
             broken: OnceCell::new(),
             now_ms: Cell::new(0),
             random: RefCell::new(random),

@@ -28,6 +28,8 @@ impl Takeover {
     }
 
     pub(crate) fn check(&mut self, run: &Run) {
+        self.check_failures(run);
+
         let event = self.fault.event;
         for (machine, since_ms) in run.oracles.bank.borrow().waiting() {
             // Both ends of one cut link still reach a majority.
@@ -51,6 +53,21 @@ impl Takeover {
                 run.fail(
                     Promise::TakeoversAreQuick,
                     format_args!("{event:?}: node {machine} has waited for {waits:?} ms"),
+                );
+            }
+        }
+    }
+
+    /// Once the others have noticed that a node is gone, they serve every call.
+    fn check_failures(&self, run: &Run) {
+        if !matches!(self.fault.event, Event::Crash | Event::NodeDropout) {
+            return;
+        }
+        for (machine, began_ms) in run.oracles.failed_calls.borrow().iter() {
+            if !self.fault.machines.contains(machine) && *began_ms > self.began_ms + FAULT_MS {
+                run.fail(
+                    Promise::CallsAreServed,
+                    format_args!("node {machine} does not serve on"),
                 );
             }
         }

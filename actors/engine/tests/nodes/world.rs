@@ -151,6 +151,7 @@ impl World {
             "{phase:?}, after {bytes} bytes between the nodes"
         ));
         self.run.phase.set(phase);
+        self.run.plan.limits.apply(phase);
     }
 
     pub(crate) fn alarm(&self) -> Option<String> {
@@ -263,10 +264,12 @@ impl World {
                 });
             }
             Event::LostDisk => {
+                run.last_loss_ms.set(Some(run.now_ms()));
                 machine.cut_power();
                 machine.disk = Disk::empty(run.draw(u64::MAX));
             }
             Event::OlderDisk => {
+                run.last_loss_ms.set(Some(run.now_ms()));
                 machine.cut_power();
                 machine.disk = self.backups[number].copy();
             }

@@ -1,13 +1,17 @@
 //! Operators at all nodes, who create and delete access keys at the same time.
 
 use super::{Client, Served};
+use crate::disk::DiskStore;
+use crate::durable;
 use crate::operator::create_key;
+use crate::replica::READABLE;
 use crate::run::{Promise, Run};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use troupe_base::limits::CUT_OFF_AFTER_MS;
 use troupe_control::layout::{Layout, LayoutVersion};
 use troupe_control::{Command, KeyId};
+use troupe_store::Snapshot;
 
 #[derive(Default)]
 pub(crate) struct ControlOracle {
@@ -25,6 +29,15 @@ struct KeyChange {
 }
 
 impl ControlOracle {
+    /// The lowest replication factor of all layout versions so far.
+    pub(crate) fn fewest_copies(&self, run: &Run) -> usize {
+        let factors = self
+            .versions
+            .values()
+            .map(|it| it.parameters.replication_factor);
+        factors.map(usize::from).fold(run.plan.copies(), usize::min)
+    }
+
     pub(crate) fn check_layout(&mut self, run: &Run, layout: &Layout) {
         // Version 0 is what a node has by itself.
         for version in layout.live_versions().filter(|it| it.number > 0) {
@@ -43,8 +56,10 @@ impl ControlOracle {
 pub(super) async fn change_key(client: &Client) -> Served {
     let Client { run, engine, .. } = client;
     let was_settled = run.is_settled();
-    let id = KeyId::from_random([(); 12].map(|()| run.draw(256) as u8));
+    let bytes = [(); 12].map(|()| run.draw(256) as u8);
+    let id = KeyId::from_random(bytes);
     engine.control.change(create_key(id)).await?;
+    durable::require(run, id, |store| mentions(store, &bytes));
 
     let exists = run.draw(2) == 0;
     if !exists {
@@ -77,4 +92,11 @@ pub(super) fn check_keys(client: &Client) {
             );
         }
     }
+}
+
+/// Whether a row of the control plane has these bytes: a key's own row, or an accepted decree.
+fn mentions(store: &DiskStore, bytes: &[u8]) -> bool {
+    let rows = store.snapshot().expect(READABLE).control().expect(READABLE);
+    let mut parts = rows.iter().flat_map(|(key, value)| [key, value]);
+    parts.any(|part| part.windows(bytes.len()).any(|it| it == bytes))
 }

@@ -2,12 +2,17 @@
 
 use super::items::{LAG_MAX, NOTES, keys_of};
 use super::{Client, Served};
+use crate::limits::is_lowered;
 use crate::oracle::Moment;
 use crate::run::{Promise, Run};
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 use troupe_base::ids::SortKey;
+use troupe_base::knob::Knob;
 use troupe_causality::Item;
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPositions, ResetReason};
 use troupe_test_engines::{BUCKET, partition};
@@ -24,10 +29,10 @@ pub(super) struct Devices {
 }
 
 #[derive(Default)]
-struct Device<P> {
+pub(super) struct Device<P> {
     copy: BTreeMap<String, Item<'static>>,
     position: P,
-    is_ready: bool,
+    is_ready: Arc<AtomicBool>,
     was_told_lost: bool,
     away_until_ms: u64,
 }
@@ -81,16 +86,22 @@ impl<P: Clone + Send> Device<P> {
         }
         // The long absence outlasts the tombstones of some plans.
         self.away_until_ms = run.now_ms() + run.pick(&[0, 0, 0, 60_000]);
-        self.is_ready = false;
+        self.is_ready.store(false, Relaxed);
         run.note(format_args!("watches {name}"));
 
-        let feed = open(self.position.clone());
+        let connected = run.oracles.items.borrow().now(run);
+        let mut feed = open(self.position.clone());
+        let is_ready = Arc::clone(&self.is_ready);
         let stay = async {
             run.pause(3000).await;
             loop {
                 let was_moving = run.is_moving.get();
-                // Starting over takes about ten round trips, and the nodes may be distant.
                 sleep(2 * LAG_MAX).await;
+                // Starting over among writers can take thirty round trips, so the bound is one of
+                // pages.
+                while was_settled && !is_ready.load(Relaxed) {
+                    sleep(LAG_MAX).await;
+                }
                 let due = run.oracles.items.borrow().now(run);
                 sleep(LAG_MAX).await;
 
@@ -103,11 +114,11 @@ impl<P: Clone + Send> Device<P> {
         let due = tokio::select! {
             biased;
             due = stay => due,
-            failure = self.follow(run, feed) => return failure,
+            failure = self.follow(run, connected, &mut feed) => return failure,
         };
 
         run.note(format_args!("ends the watch of {name}"));
-        if !self.is_ready {
+        if !self.is_ready.load(Relaxed) {
             return Err("the watch is not ready".into());
         }
         if was_settled {
@@ -117,8 +128,12 @@ impl<P: Clone + Send> Device<P> {
     }
 
     /// Applies events until a page fails.
-    async fn follow(&mut self, run: &Run, mut feed: impl Feed<Position = P>) -> Served {
-        let connected = run.oracles.items.borrow().now(run);
+    pub(super) async fn follow(
+        &mut self,
+        run: &Run,
+        connected: Moment,
+        feed: &mut impl Feed<Position = P>,
+    ) -> Served {
         let mut pages = 0;
         loop {
             let outcome = feed
@@ -127,13 +142,14 @@ impl<P: Clone + Send> Device<P> {
             if self.was_told_lost {
                 run.fail(Promise::NoLossIsInvented, "a follower is told `lost`");
             }
-            if self.is_ready {
+            if self.is_ready.load(Relaxed) {
                 self.check(run, connected);
             }
 
             if outcome? {
+                pages = 0;
                 feed.changed().await;
-            } else if !self.is_ready {
+            } else if !self.is_ready.load(Relaxed) && !may_be_outrun(run) {
                 pages += 1;
             }
             if pages > PAGES_UNTIL_READY_MAX {
@@ -151,7 +167,7 @@ impl<P: Clone + Send> Device<P> {
             FeedEvent::Reset(_, reason, position) => {
                 self.copy.clear();
                 self.position = position.clone();
-                self.is_ready = false;
+                self.is_ready.store(false, Relaxed);
                 self.was_told_lost |= reason == ResetReason::Lost;
             }
             FeedEvent::Item(_, key, item) => {
@@ -165,11 +181,11 @@ impl<P: Clone + Send> Device<P> {
                 !is_in_range || kept.contains(key)
             }),
             FeedEvent::Position(position) => self.position = position.clone(),
-            FeedEvent::Ready => self.is_ready = true,
+            FeedEvent::Ready => self.is_ready.store(true, Relaxed),
         }
     }
 
-    fn check(&self, run: &Run, moment: Moment) {
+    pub(super) fn check(&self, run: &Run, moment: Moment) {
         for key in keys_of(NOTES) {
             let item = self.copy.get(key.1).cloned().unwrap_or_default();
             run.oracles
@@ -178,4 +194,11 @@ impl<P: Clone + Send> Device<P> {
                 .check_copy(run, moment, key, &item);
         }
     }
+}
+
+/// Whether the writers may add pages about as fast as a watch reads them.
+fn may_be_outrun(run: &Run) -> bool {
+    let is_busy = run.plan.is_busy && !run.is_settled();
+    let knobs = [Knob::ChangeLogBytes, Knob::ChangeLogScan, Knob::PageItems];
+    is_busy || knobs.into_iter().any(is_lowered)
 }

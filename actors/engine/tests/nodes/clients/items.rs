@@ -367,7 +367,7 @@ pub(super) async fn poll(client: &Client) -> Served {
 }
 
 /// Reads the item whenever a replica signals, until that fails.
-async fn keep_polling(client: &Client, key: Key, copy: &mut Item<'static>) -> Served {
+pub(super) async fn keep_polling(client: &Client, key: Key, copy: &mut Item<'static>) -> Served {
     let engine = &client.engine;
     let watched = Watched::Item(item_key(key));
     loop {

@@ -3,17 +3,20 @@
 
 pub(crate) mod bank;
 mod control;
+mod counter;
 mod followers;
 pub(crate) mod items;
+mod listeners;
 pub(crate) mod queue;
 pub(crate) mod users;
 
+use crate::durable;
 use crate::oracle::ItemOracle;
 use crate::plan::Workload;
 use crate::run::{Phase, Promise, Run};
 use items::{NOTES, SESSIONS};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -26,6 +29,7 @@ use troupe_quorum::message::transaction::{
     Idempotency, ItemAction, ItemOperation, RequestOutcome, Transaction, TransactionBody,
 };
 use troupe_replication::item_of_revocations;
+use troupe_shard::WriteError;
 use troupe_test_engines::partition;
 
 /// How long before an event the clients begin to call without a pause.
@@ -36,6 +40,10 @@ pub(crate) struct Oracles {
     pub(crate) items: RefCell<ItemOracle>,
     pub(crate) bank: RefCell<bank::Bank>,
     pub(crate) control: RefCell<control::ControlOracle>,
+    pub(crate) answered: RefCell<Vec<durable::Answered>>,
+    /// When the last failed call of each machine had begun.
+    pub(crate) failed_calls: RefCell<BTreeMap<usize, u64>>,
+    counter: RefCell<counter::Counter>,
     queue: RefCell<queue::Queue>,
     users: RefCell<users::Users>,
     devices: followers::Devices,
@@ -63,9 +71,11 @@ enum Call {
     Outlive,
     Poll,
     Watch,
+    Listen,
     /// In the ledger with this number.
     Transfer(usize),
     Claim,
+    Raise,
     Enqueue,
     Work,
     ListJobs,
@@ -134,6 +144,8 @@ fn calls_of(workload: Workload) -> &'static [&'static [Call]] {
             &[Write(NOTES), Write(NOTES), Read(NOTES), Poll, Poll, Count],
         ],
         Workload::Followers => &[&[Write(NOTES)], &[Watch]],
+        Workload::Listeners => &[&[Write(NOTES)], &[Listen]],
+        Workload::Counter => &[&[Raise]],
         Workload::Sessions => &[&[
             Write(SESSIONS),
             Write(SESSIONS),
@@ -168,6 +180,7 @@ impl Client {
             }
 
             let _open = Rc::clone(&run.oracles.calls);
+            let began_ms = run.now_ms();
             let call = run.pick(calls);
             let must_succeed = run.is_settled();
             match self.make(call).await {
@@ -175,7 +188,11 @@ impl Client {
                 Err(error) if must_succeed => {
                     run.fail(Promise::CallsAreServed, format_args!("{call:?}: {error}"));
                 }
-                Err(error) => run.note(format_args!("{call:?}: {error}")),
+                Err(error) => {
+                    run.note(format_args!("{call:?}: {error}"));
+                    let mut failed = run.oracles.failed_calls.borrow_mut();
+                    failed.insert(self.machine, began_ms);
+                }
             }
         }
     }
@@ -185,6 +202,9 @@ impl Client {
     async fn pause(&self) {
         let run = &self.run;
         let mut pause_ms = run.draw(run.pick(&[20, 2500, 2500]));
+        if run.plan.is_busy && run.phase.get() == Phase::Eventful {
+            pause_ms /= 10;
+        }
         if let Some(left_ms) = run.next_event_ms.get().checked_sub(run.now_ms()) {
             pause_ms = pause_ms.min(left_ms.saturating_sub(RUSH_MS) + run.draw(RUSH_MS));
         }
@@ -212,6 +232,8 @@ impl Client {
             Call::Poll => items::poll(self).await,
             Call::Watch => followers::watch(self).await,
             Call::Transfer(ledger) => bank::transfer(self, ledger).await,
+            Call::Listen => listeners::listen(self).await,
+            Call::Raise => counter::raise(self).await,
             Call::Claim => bank::claim(self).await,
             Call::Enqueue => queue::enqueue(self).await,
             Call::Work => queue::work(self).await,
@@ -227,14 +249,27 @@ impl Client {
         once: Option<Idempotency>,
         body: TransactionBody,
     ) -> RequestOutcome {
-        let transaction = Transaction {
+        let transaction = Arc::new(Transaction {
             partition: partition(name),
             once,
             body,
             answer_bytes_max: 1 << 16,
             quota: None,
-        };
-        self.engine.replicas.transact(Arc::new(transaction)).await
+        });
+        let outcome = self
+            .engine
+            .replicas
+            .transact(Arc::clone(&transaction))
+            .await;
+
+        let run = &self.run;
+        durable::check_transaction(run, &transaction, &outcome);
+        if let Err(WriteError::Unknown(cause)) = &outcome
+            && run.plan.only_restarts()
+        {
+            run.fail(Promise::OutcomesAreKnown, cause);
+        }
+        outcome
     }
 }
 

@@ -2,14 +2,22 @@
 
 use super::items::read_partition;
 use super::{Client, Served, operation};
-use crate::run::Promise;
-use std::collections::BTreeSet;
+use crate::limits::is_lowered;
+use crate::oracle::{EARLY_MS_MAX, LATE_MS_MAX};
+use crate::replica::stored;
+use crate::run::{Promise, Run};
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::ids::SortKey;
+use troupe_base::knob::Knob;
 use troupe_causality::Value;
 use troupe_quorum::message::transaction::{
     ItemAction, JobKey, TakeKind, TakeQuery, TransactionBody,
 };
+use troupe_shard::WriteError;
 
 pub(crate) const JOBS: &str = "jobs";
+
+const LEASE_MS: u64 = 2000;
 
 /// Jobs by their names.
 #[derive(Default)]
@@ -19,20 +27,83 @@ pub(super) struct Queue {
     leases: BTreeSet<(String, u32)>,
     perhaps_finished: BTreeSet<String>,
     finished: BTreeSet<String>,
+    /// Their producers were told that nothing was stored.
+    refused: BTreeSet<String>,
+    /// The earliest true time of each attempt.
+    due_ms: BTreeMap<(String, u32), u64>,
+    /// Every key that an answer has given a job.
+    keys: Vec<SortKey>,
+}
+
+impl Queue {
+    /// Checks and records the times of a lease that was asked for at `began_ms`.
+    fn check_lease(&mut self, run: &Run, job: &JobKey<'_>, began_ms: u64) {
+        let attempt = |number| (job.name.to_owned(), number);
+        self.due_ms
+            .insert(attempt(job.attempts + 1), began_ms + LEASE_MS);
+
+        let due_ms = self.due_ms.get(&attempt(job.attempts));
+        let early_ms = due_ms.map_or(0, |it| it.saturating_sub(run.now_ms()));
+        if early_ms > EARLY_MS_MAX && !run.plan.upsets_clocks() {
+            run.fail(
+                Promise::LeasesLast,
+                format_args!("{job} is taken {early_ms} ms early"),
+            );
+        }
+    }
+
+    fn check_refusal(&self, run: &Run, name: &str) {
+        if self.refused.contains(name) && self.leases.iter().any(|it| it.0 == name) {
+            run.fail(
+                Promise::DeadValuesStayDead,
+                format_args!("{name} was refused, and is delivered"),
+            );
+        }
+    }
+
+    /// After a settled cluster has answered a take with no job.
+    fn check_none_is_due(&self, run: &Run) {
+        for key in self.keys.iter().map(SortKey::as_str) {
+            let job = JobKey::parse(key).expect("there are only jobs");
+            let is_overdue = job.due_ms + LATE_MS_MAX < run.true_wall().0;
+            let stores = run.stores.borrow();
+            let mut copies = stores.values().map(|store| stored(store, (JOBS, key)));
+            if is_overdue && copies.all(|it| !it.is_tombstone()) {
+                run.fail(Promise::JobsAreDone, format_args!("{job} is not delivered"));
+            }
+        }
+    }
 }
 
 pub(super) async fn enqueue(client: &Client) -> Served {
     let run = &client.run;
     let name = format!("{:x}", run.draw(u64::MAX));
+    let delay_ms = run.pick(&[0, 1000]);
+    let queue = &run.oracles.queue;
+    queue
+        .borrow_mut()
+        .due_ms
+        .insert((name.clone(), 1), run.now_ms() + delay_ms);
+
     let action = ItemAction::Enqueue {
         value: Value::Bytes(vec![1].into()),
-        delay_ms: run.pick(&[0, 1000]),
+        delay_ms,
     };
     let body = TransactionBody::Operations(vec![operation(&name, action)]);
-    client.transact(JOBS, None, body).await?;
+    let outcome = client.transact(JOBS, None, body).await;
+
+    let mut queue = queue.borrow_mut();
+    if outcome
+        .as_ref()
+        .is_err_and(WriteError::is_certainly_not_stored)
+    {
+        queue.refused.insert(name.clone());
+        queue.check_refusal(run, &name);
+    }
+    queue.keys.extend(outcome?.remove(0).sort_key);
 
     run.note(format_args!("enqueues {name}"));
-    run.oracles.queue.borrow_mut().acknowledged.insert(name);
+    queue.acknowledged.insert(name);
     Ok(())
 }
 
@@ -41,15 +112,21 @@ pub(super) async fn work(client: &Client) -> Served {
     let queue = &run.oracles.queue;
     let finished_before = queue.borrow().finished.clone();
     let take = TakeQuery {
-        kind: TakeKind::Lease { lease_ms: 2000 },
+        kind: TakeKind::Lease { lease_ms: LEASE_MS },
         items_max: 2,
         will_wait: false,
     };
 
-    for taken in client
+    let began_ms = run.now_ms();
+    let was_settled = run.is_settled();
+    let jobs = client
         .transact(JOBS, None, TransactionBody::Take(take))
-        .await?
-    {
+        .await?;
+    if jobs.is_empty() && was_settled && !run.plan.upsets_clocks() {
+        queue.borrow().check_none_is_due(run);
+    }
+
+    for taken in jobs {
         let key = taken.sort_key.expect("a taken item has a key");
         let job = JobKey::parse(key.as_str()).expect("a lease takes only jobs");
         let name = job.name.to_owned();
@@ -61,6 +138,9 @@ pub(super) async fn work(client: &Client) -> Served {
         if !is_new_lease || finished_before.contains(&name) {
             run.fail(Promise::JobsAreDone, format_args!("{job} is taken again"));
         }
+        queue.borrow().check_refusal(run, &name);
+        queue.borrow_mut().check_lease(run, &job, began_ms);
+        queue.borrow_mut().keys.push(key.clone());
         if run.draw(4) == 0 {
             continue;
         }
@@ -79,6 +159,10 @@ pub(super) async fn work(client: &Client) -> Served {
 
 /// Checks that no job is lost. It reads a single page, because takes move jobs meanwhile.
 pub(super) async fn list(client: &Client) -> Served {
+    if is_lowered(Knob::PageItems) {
+        return Ok(());
+    }
+
     let queue = &client.run.oracles.queue;
     let mut missing = queue.borrow().acknowledged.clone();
     for key in read_partition(client, JOBS, 1000).await?.keys() {

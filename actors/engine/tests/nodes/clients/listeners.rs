@@ -1,0 +1,202 @@
+//! Polls and watches that stay open through all episodes, or until their process ends. One that
+//! has missed a signal, or kept a dead subscription, ends with a stale copy.
+
+use super::followers::Device;
+use super::items::{self, LAG_MAX, NOTES, keys_of};
+use super::{Client, Served};
+use crate::oracle::Moment;
+use crate::run::{Phase, Promise, Run};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::sleep;
+use troupe_base::ids::NodeId;
+use troupe_causality::{Item, SeenMarker};
+use troupe_polls::feed::{BucketPosition, Feed, PartitionPosition};
+use troupe_polls::poll::core::Event;
+use troupe_polls::range_poll::RangeChange;
+use troupe_quorum::ReadError;
+use troupe_shard::{PollError, Watched};
+use troupe_store::range::KeyRange;
+use troupe_test_engines::{BUCKET, partition};
+
+/// What the gateway waits after a page that found too few replicas.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Two of these fit into the minute in which nobody writes.
+const QUIET: Duration = Duration::from_secs(25);
+
+/// Follows the notes in one of four ways.
+pub(super) async fn listen(client: &Client) -> Served {
+    let Client { run, engine, .. } = client;
+    if run.is_settled() {
+        return Ok(());
+    }
+
+    match run.draw(4) {
+        0 => {
+            run.note("listens to an item");
+            let key = items::any_key(run, NOTES);
+            let mut copy = Item::empty();
+            let due = stay(run, async || {
+                items::keep_polling(client, key, &mut copy).await
+            })
+            .await;
+            run.oracles
+                .items
+                .borrow_mut()
+                .check_copy(run, due, key, &copy);
+        }
+        1 => {
+            run.note("listens to a range");
+            let mut poller = RangePoller::default();
+            let due = stay(run, async || poller.keep_polling(client).await).await;
+            poller.check(run, due);
+        }
+        2 => {
+            run.note("listens to the bucket");
+            let position = BucketPosition::default();
+            watch(
+                run,
+                engine
+                    .replicas
+                    .bucket_feed(BUCKET, NOTES.to_owned(), position),
+            )
+            .await;
+        }
+        _ => {
+            run.note("listens to a list");
+            let layouts = engine.control.layout_changes();
+            let list = [(partition(NOTES), PartitionPosition::default())];
+            let prunes = run.draw(2) == 0;
+            watch(run, engine.replicas.partitions_feed(layouts, list, prunes)).await;
+        }
+    }
+    Ok(())
+}
+
+async fn watch(run: &Run, mut feed: impl Feed<Position: Clone + Send>) {
+    let mut device = Device::default();
+    let connected = run.oracles.items.borrow().now(run);
+    let due = stay(run, async || device.follow(run, connected, &mut feed).await).await;
+    device.check(run, due);
+}
+
+/// Repeats `follow` after each failure. Returns the moment that the copy must have reached.
+async fn stay(run: &Run, mut follow: impl AsyncFnMut() -> Served) -> Moment {
+    let following = async {
+        loop {
+            if let Err(error) = follow().await {
+                run.note(format_args!("a listener goes on after: {error}"));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    };
+
+    // A later write would make up for a missed signal, but only a write reveals a dead
+    // subscription. So some leave before the writers return, and some afterwards.
+    let (phase, wait, lag) = run.pick(&[
+        (Phase::Settling, QUIET, QUIET),
+        (Phase::Settled, 5 * LAG_MAX, 3 * LAG_MAX),
+    ]);
+    let leaving = async {
+        while run.phase.get() != phase {
+            sleep(RETRY_PAUSE).await;
+        }
+        sleep(wait).await;
+        let due = run.oracles.items.borrow().now(run);
+        sleep(lag).await;
+        run.note("a listener leaves");
+        due
+    };
+
+    tokio::select! {
+        biased;
+        due = leaving => due,
+        never = following => never,
+    }
+}
+
+/// A client of PollRange.
+#[derive(Default)]
+struct RangePoller {
+    copy: BTreeMap<String, Item<'static>>,
+    /// `None` asks for all items.
+    marker: Option<SeenMarker>,
+}
+
+impl RangePoller {
+    /// Reads the changes whenever a replica signals, until that fails.
+    async fn keep_polling(&mut self, client: &Client) -> Served {
+        let Client { run, engine, .. } = client;
+        let watched = Watched::Range(partition(NOTES).hash, KeyRange::all());
+        let layouts = engine.control.layout_changes();
+        let mut subscription = engine
+            .replicas
+            .subscribe_at_read_set(layouts, &watched)
+            .await?;
+
+        loop {
+            let outcome = self.read(client).await;
+            match outcome {
+                Err(ReadError::Poll(PollError::MarkerExpired)) => self.marker = None,
+                Err(ReadError::Poll(PollError::MarkerLost)) => {
+                    run.fail(Promise::NoLossIsInvented, "a poller is told `lost`");
+                }
+                _ => {}
+            }
+            if subscription.next_event(&watched, &outcome?).await == Event::Lost {
+                return Err("the subscription has ended".into());
+            }
+        }
+    }
+
+    /// Applies one whole answer, and returns the replicas that were read.
+    async fn read(&mut self, client: &Client) -> Result<Vec<NodeId>, ReadError> {
+        let Client { run, engine, .. } = client;
+        let began = run.oracles.items.borrow().now(run);
+        let issued = engine.replicas.time().now().earliest;
+        let mut marker = self.marker.clone().unwrap_or_default();
+        let notes = partition(NOTES);
+        let mut changes = engine
+            .replicas
+            .changes(&notes, KeyRange::all(), marker.clone())
+            .await?;
+
+        let mut changed = BTreeMap::new();
+        let mut collect = |change: RangeChange<'_>| match change {
+            RangeChange::Item(key, item) => {
+                changed.insert(key.to_owned(), item.clone().into_owned());
+            }
+            RangeChange::Marker(next) => marker = next.issued_at(issued),
+        };
+        while !changes.next_page(usize::MAX, &mut collect).await? {}
+        run.note(format_args!("polls {:?}", changed.keys()));
+
+        for key in keys_of(NOTES) {
+            if let Some(item) = changed.get(key.1) {
+                run.oracles
+                    .items
+                    .borrow_mut()
+                    .check_read(run, began, key, item);
+            }
+        }
+
+        if self.marker.is_none() {
+            self.copy.clear();
+        }
+        self.copy.extend(changed);
+        self.marker = Some(marker);
+        self.check(run, began);
+        Ok(changes.readers())
+    }
+
+    fn check(&self, run: &Run, moment: Moment) {
+        for key in keys_of(NOTES) {
+            let item = self.copy.get(key.1).cloned().unwrap_or_default();
+            run.oracles
+                .items
+                .borrow_mut()
+                .check_copy(run, moment, key, &item);
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! The gate's seeds, which need an optimised build.
+//!
+//! Any change of the engine gives each seed another course. So the sample does not rely on lucky
+//! seeds: each line names the clients and the faults that are to meet, and the seeds draw the rest.
+
+use crate::assert_all_hold;
+
+const SAMPLE: &[&str] = &[
+    // Reads, writes and their repair.
+    "--nodes 1 --workload Notes --only PowerCut,TornWrite,FullDisk --search 3",
+    "--nodes 3 --workload Notes --only PowerCut,Hang --pace busy --search 2",
+    "--nodes 3 --workload Notes --only FullDisk,Congestion --pace busy --search 2",
+    "--nodes 3 --workload Notes --only NodeDropout,Crash --limits tiny --search 3",
+    "--nodes 3 --workload Notes --only LostDisk,OlderDisk,LinkDropout --search 3",
+    "--nodes 5 --workload Notes --only LayoutChange,NodeDropout --search 2",
+    // Transactions and their outcomes.
+    "--nodes 3 --workload Transfers --only Crash,OneWayCut --pace busy --search 2",
+    "--nodes 3 --workload Transfers --only LostDisk --search 2",
+    "--nodes 5 --workload Transfers --only LayoutChange --episodes 4 --search 2",
+    "--nodes 3 --workload Counter --only LinkDropout,SlowDisk --pace busy --search 2",
+    "--nodes 3 --workload Jobs --only NodeDropout,FullDisk --limits tiny --search 3",
+    "--scenario Days --nodes 3 --workload Counter --only Restart --pace busy --search 3",
+    // Polls and watches.
+    "--nodes 4 --workload Listeners --only LayoutChange,LinkDropout,Hang --search 3",
+    "--scenario Days --nodes 3 --workload Followers --limits tiny --search 3",
+    // Keys and users.
+    "--nodes 3 --workload Access --search 2",
+    // The others serve on.
+    "--scenario Takeovers --workload Notes --only Crash,NodeDropout --episodes 4",
+    // Whatever the seeds draw.
+    "--scenario Faults --search 12",
+    "--scenario Days --search 6",
+    "--scenario Takeovers --search 3",
+    "--scenario Clocks --search 4",
+    "--scenario Rollbacks --search 6",
+];
+
+#[test]
+#[ignore = "long: run `.ci/run seeds`"]
+fn the_gates_seeds_keep_every_promise() {
+    // Equal seeds would draw equal conditions and limits in all lines.
+    for (line, options) in (1..).zip(SAMPLE) {
+        assert_all_hold(&format!("{options} --seed {}", line * 1000));
+    }
+}
