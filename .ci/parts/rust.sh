@@ -78,6 +78,11 @@ slow_tests() {
     cargo test --workspace --tests --no-fail-fast -- --ignored "${skips[@]}"
 }
 
+# A fixed sample of the simulator's seeds. It links the optimised libraries that `program` has built.
+seeds() {
+    cargo test --profile checked --package troupe-engine --test nodes -- --ignored sample::
+}
+
 cluster() {
     program
     select_ignored "a minute"

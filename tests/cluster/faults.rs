@@ -1,11 +1,11 @@
-//! Nodes that are killed, stopped for a while, and lose their disks, under load.
+//! A process that hangs under load, and a real store that goes back to a clean stop. The simulator
+//! has the other faults of nodes and disks.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 use troupe_harness::load::{Load, check_all, for_a_while, wait_for_writes};
-use troupe_harness::wait::TIMEOUT;
 use troupe_harness::{Cluster, promised, rounds, wait_until};
 
 pub(crate) const WRITERS: usize = 8;
@@ -31,46 +31,6 @@ fn a_node_that_hangs_holds_nobody_up_for_long_and_comes_back() {
         );
         cluster.signal(1, "CONT");
     }
-    check_all(&cluster, load);
-}
-
-#[test]
-fn a_node_whose_disk_was_wiped_gets_everything_back_and_costs_nothing() {
-    let mut cluster = Cluster::start(3);
-    let load = Load::start(WRITERS, &cluster.k2v_addrs(), &cluster.credentials, 3);
-    let mut rng = StdRng::seed_from_u64(3);
-    for at in [1, 2] {
-        for_a_while(&mut rng);
-        cluster.wait_until_incarnation_is_persisted(at);
-        cluster.kill(at);
-        lose_disk(&cluster.home(at).path().join("meta"));
-        cluster.start_node(at);
-        cluster.wait_until_served(at);
-        wait_until_whole(&cluster, at);
-    }
-    check_all(&cluster, load);
-}
-
-#[test]
-fn a_node_with_an_older_copy_of_its_disk_costs_no_acknowledged_write() {
-    let mut cluster = Cluster::start(3);
-    let load = Load::start(WRITERS, &cluster.k2v_addrs(), &cluster.credentials, 4);
-    let mut rng = StdRng::seed_from_u64(4);
-    for_a_while(&mut rng);
-    cluster.kill(2);
-    let meta = cluster.home(2).path().join("meta");
-    let image = cluster.home(2).path().join("image");
-    copy_dir(&meta, &image);
-    cluster.start_node(2);
-    cluster.wait_until_served(2);
-    wait_for_writes(&load, load.acknowledged() + 50, TIMEOUT);
-    for_a_while(&mut rng);
-    cluster.kill(2);
-    std::fs::remove_dir_all(&meta).unwrap();
-    std::fs::rename(&image, &meta).unwrap();
-    cluster.start_node(2);
-    cluster.wait_until_served(2);
-    for_a_while(&mut rng);
     check_all(&cluster, load);
 }
 
