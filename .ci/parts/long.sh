@@ -117,7 +117,7 @@ benchmarks() {
     local why
     local gateway=(cargo test --workspace --bench gateway -- --seconds 0.05 --rounds 1 --rest 0.1 --partitions 10 --no-disk-probe)
     program
-    cargo test --workspace --no-run --bench gateway --bench lane --bench neighbours --bench scale
+    cargo test --workspace --no-run --bench gateway --bench committer --bench neighbours --bench scale
     # The benchmark installs etcd, Redis and PostgreSQL itself, with apt.
     provide iproute2 || true
     provide_conda garage || true
@@ -132,9 +132,9 @@ benchmarks() {
     "${gateway[@]}" --only users --attack-percent 1 --span 0.1
     "${gateway[@]}" --only users --attack-percent 1 --span 0.1 --cluster 3 --attacks conditions
     "${gateway[@]}" --program "$programs/troupe" --against "$programs/troupe" --stored 1000 --only random
-    cargo test --workspace --bench lane -- --milliseconds 10
-    cargo test --workspace --bench lane -- --milliseconds 10 --sizes 10000
-    cargo test --workspace --bench lane -- --partitions 1000
+    cargo test --workspace --bench committer -- --milliseconds 10
+    cargo test --workspace --bench committer -- --milliseconds 10 --sizes 10000
+    cargo test --workspace --bench committer -- --partitions 1000
     cargo test --workspace --bench neighbours -- --writes 20
 }
 

@@ -47,7 +47,7 @@ mutations! {
     WriterIdReusedAfterDataLoss,
     /// A write builds on the stored state although a newer state is being persisted.
     OverlayIgnored,
-    /// Pollers are woken when a write is handed to the lane.
+    /// Pollers are woken when a write is handed to the committer.
     NotifyBeforeCommit,
     /// The next page begins with the last key of the previous page.
     PageCursorOffByOne,

@@ -168,7 +168,7 @@ impl RequestContext {
         CURRENT_REQUEST.scope(self.clone(), request)
     }
 
-    /// The longest time that one of the request's writes was queued in a shard and a lane.
+    /// The longest time that one of the request's writes was queued in a shard and a committer.
     pub fn queue(&self) -> Duration {
         Duration::from_micros(self.0.queue_us.load(Ordering::Relaxed))
     }

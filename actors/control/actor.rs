@@ -25,32 +25,33 @@ use troupe_base::limits::{
 };
 use troupe_base::process::cluster_time;
 use troupe_store::Write;
-use troupe_store::lane::{LaneHandle, Owner, PersistError};
+use troupe_store::committer::{CommitterHandle, Owner, PersistError};
 use troupe_transport::{PeerService, Peers, Refusal, Subsystem};
 
-/// Persists control plane rows as one batch in the lane that the shards use.
+/// Persists control plane rows as one batch in the committer that the shards use.
 pub(super) async fn write_rows(
-    lane: LaneHandle,
+    committer: CommitterHandle,
     rows: Vec<Row>,
     grows: bool,
     raise_to: Option<FormatVersion>,
 ) -> Result<(), PersistError> {
     let row = |(key, value)| Write::PutControl { key, value, grows };
-    lane.store(
-        Owner::Control,
-        rows.into_iter()
-            .map(row)
-            .chain(raise_to.map(Write::RaiseFormat))
-            .collect(),
-    )
-    .await
+    committer
+        .store(
+            Owner::Control,
+            rows.into_iter()
+                .map(row)
+                .chain(raise_to.map(Write::RaiseFormat))
+                .collect(),
+        )
+        .await
 }
 
 /// The shell of a [`ControlCore`]: it persists rows, publishes snapshots, answers callers and sends
 /// messages.
 struct ControlActor {
     core: ControlCore,
-    lane: LaneHandle,
+    committer: CommitterHandle,
     shared: Arc<PublishedState>,
     start: Option<Event>,
     /// The caller that starts the node, until the first snapshot is published.
@@ -105,11 +106,11 @@ pub struct Control {
 }
 
 impl Control {
-    /// Starts the actor on the current arbiter. `rows` are the stored control rows. `lane` commits
-    /// to the same store, in the same transactions as the shards' batches.
+    /// Starts the actor on the current arbiter. `rows` are the stored control rows. `committer`
+    /// commits to the same store, in the same transactions as the shards' batches.
     pub async fn start(
         rows: &[Row],
-        lane: LaneHandle,
+        committer: CommitterHandle,
         peers: Peers,
         on_cluster: OnCluster,
         options: ControlOptions,
@@ -142,7 +143,7 @@ impl Control {
         let (sender, receiver) = oneshot::channel();
         let actor = ControlActor {
             core,
-            lane,
+            committer,
             shared: Arc::clone(&shared),
             start: Some(Event::Start {
                 token_key,
@@ -481,7 +482,7 @@ impl ControlActor {
         raise_to: Option<FormatVersion>,
         context: &mut Context<Self>,
     ) {
-        let outcome = write_rows(self.lane.clone(), rows, grows, raise_to);
+        let outcome = write_rows(self.committer.clone(), rows, grows, raise_to);
         context.spawn(outcome.into_actor(self).map(|outcome, actor, context| {
             if let Err(error) = &outcome {
                 log::error!("control: a change could not be made durable: {error}");

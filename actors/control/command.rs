@@ -16,7 +16,7 @@ use troupe_base::limits::{
     REPLICATION_FACTOR_MAX,
 };
 use troupe_store::CommitError;
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 
 /// One atomic change.
 #[derive(Clone, PartialEq, Eq, Debug)]

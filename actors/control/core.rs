@@ -30,7 +30,7 @@ use std::sync::Arc;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::mutation;
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 
 /// The control plane of one node. It votes on operators' changes one decree at a time, publishes
 /// only durable state, and keeps its rows equal to those of its peers.

@@ -7,7 +7,7 @@ use crate::layout::{Incarnation, LayoutsInUse, ShardSet};
 use std::sync::Arc;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::NodeId;
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 
 /// Identifies one command between the core and the caller that waits for its answer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -5,7 +5,7 @@
 //! it in any order. Each entity is persisted as one row.
 //!
 //! ```text
-//! command ──▶ ControlCore ── Persist(rows) ──▶ lane
+//! command ──▶ ControlCore ── Persist(rows) ──▶ committer
 //!                  ▲                             │
 //!                  └───────── Persisted ◀────────┘
 //!                  └──▶ Publish(snapshot) ──▶ gateway        only durable state is visible or acknowledged

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::SHARD_COUNT;
-use troupe_store::lane::LaneHandle;
+use troupe_store::committer::CommitterHandle;
 
 /// A planned single-node cluster. Buckets, aliases, keys, grants and tokens are kept, temporary
 /// credentials are revoked, and the layout names only this node.
@@ -116,8 +116,8 @@ impl NewCluster {
     ///
     /// # Errors
     /// [`StartError::Persist`] if it was not stored.
-    pub async fn make(self, lane: LaneHandle) -> Result<(), StartError> {
-        Ok(write_rows(lane, self.rows, true, None).await?)
+    pub async fn make(self, committer: CommitterHandle) -> Result<(), StartError> {
+        Ok(write_rows(committer, self.rows, true, None).await?)
     }
 }
 

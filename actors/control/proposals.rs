@@ -19,7 +19,7 @@ use troupe_base::ids::NodeId;
 use troupe_base::limits::{
     CONTROL_CONFIRM_S, CONTROL_QUEUE_MAX, DECREE_FINISHED_AFTER_MS, DECREE_STAGGER_MS,
 };
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 
 const A_MAJORITY: &str = "a majority of the nodes that hold shards";
 

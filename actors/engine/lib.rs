@@ -37,7 +37,7 @@ use troupe_membership::incarnation::actor::{CommitPositions, OpenedIncarnation};
 use troupe_membership::{About, MemberId, Membership};
 use troupe_replication::Replicas;
 use troupe_shard::{MergeServer, ShardLimits, ShardParts, Shards};
-use troupe_store::lane::LaneHandle;
+use troupe_store::committer::CommitterHandle;
 use troupe_store::{Snapshot, Store, StoreError};
 use troupe_transactions::outcomes::keep_purging;
 use troupe_transport::{Peers, Services, Subsystem};
@@ -68,8 +68,8 @@ pub struct Engine {
 /// What a node has on its disk.
 pub struct EngineStores {
     pub store: Arc<dyn Store>,
-    /// The lane that commits to it.
-    pub lane: LaneHandle,
+    /// The committer that commits to it.
+    pub committer: CommitterHandle,
     /// The recent commits of the store, as the transport reports them to peers.
     pub positions: CommitPositions,
     /// The record of the node's earlier runs.
@@ -145,7 +145,7 @@ impl Engine {
 
         let EngineStores {
             store,
-            lane,
+            committer,
             positions,
             incarnation,
         } = stores;
@@ -156,7 +156,7 @@ impl Engine {
             clock: clock.clone(),
             limits: settings.limits,
             store,
-            lane,
+            committer,
             threads: settings.shard_threads.clone(),
             may_vote: data_loss::may_vote(node, control.clone(), incarnation.handle()),
             may_read: data_loss::may_read(node, control.clone(), incarnation.handle()),
@@ -230,12 +230,12 @@ impl Engine {
 
         // What the node serves to its peers.
         let roles = control.clone();
-        let lane = shards.lane().clone();
+        let committer = shards.committer().clone();
         let holders = control.clone();
         let holds = Arc::new(move |shard| holders.snapshot().layout.keeps(node, shard));
         let services = Services::default()
             .trusting(move |peer| roles.trusts(peer))
-            .with_disk_health(move || lane.health())
+            .with_disk_health(move || committer.health())
             .with(Subsystem::Control, control.service())
             .with(Subsystem::Replication, Arc::new(replica_service))
             .with(Subsystem::Membership, Arc::new(membership_service))
@@ -293,7 +293,9 @@ async fn start_control(
     settings: &EngineSettings,
     rng: &mut StdRng,
 ) -> Result<Control, EngineError> {
-    let EngineStores { store, lane, .. } = stores;
+    let EngineStores {
+        store, committer, ..
+    } = stores;
     let rows = store.snapshot()?.control()?;
     let options = ControlOptions {
         node,
@@ -303,7 +305,14 @@ async fn start_control(
         incarnation: Incarnation((stores.positions)().id),
         has_peers: settings.has_peers,
     };
-    Ok(Control::start(&rows, lane.clone(), Arc::clone(peers), on_cluster, options).await?)
+    Ok(Control::start(
+        &rows,
+        committer.clone(),
+        Arc::clone(peers),
+        on_cluster,
+        options,
+    )
+    .await?)
 }
 
 fn start_entropy(

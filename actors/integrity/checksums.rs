@@ -86,8 +86,13 @@ mod tests {
     #[test]
     fn every_flipped_bit_is_refused_and_an_intact_snapshot_is_checked_once() {
         let home = tempfile::tempdir().unwrap();
-        let files = ["node_key", "store/lane/data.mdb", FILE, "store/SHA256SUMS"]
-            .map(|name| home.path().join(name));
+        let files = [
+            "node_key",
+            "store/committer/data.mdb",
+            FILE,
+            "store/SHA256SUMS",
+        ]
+        .map(|name| home.path().join(name));
         fs::create_dir_all(files[1].parent().unwrap()).unwrap();
         files[..2]
             .iter()

@@ -24,8 +24,8 @@ use troupe_base::{blocking, job, whole_file};
 use troupe_control::Control;
 use troupe_replication::Replicas;
 use troupe_shard::Shards;
+use troupe_store::committer::{CommitterHandle, Owner, PersistError};
 use troupe_store::journalled::NodeStore;
-use troupe_store::lane::{LaneHandle, Owner, PersistError};
 use troupe_store::lmdb::CompactionStep;
 use troupe_store::segments::{Segment, SegmentSet};
 use troupe_store::{Snapshot, StoreError, Write};
@@ -49,7 +49,7 @@ pub struct RepairParts {
     /// The store to read.
     pub store: Arc<NodeStore>,
     /// Commits corrections.
-    pub lane: LaneHandle,
+    pub committer: CommitterHandle,
     /// This node's replicas.
     pub shards: Shards,
     /// Fetches intact rows from other nodes.
@@ -504,11 +504,11 @@ impl RepairRun<'_> {
     }
 
     fn correct(&self, write: Write) -> Result<(), PersistError> {
-        let lane = &self.shared.parts.lane;
+        let committer = &self.shared.parts.committer;
         self.shared
             .parts
             .runtime
-            .block_on(lane.store(Owner::Repair, vec![write]))
+            .block_on(committer.store(Owner::Repair, vec![write]))
     }
 }
 

@@ -35,14 +35,15 @@ use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{ItemKey, NodeId, ShardIndex};
 use troupe_base::knob::Knob;
 use troupe_base::limits::{
-    LANE_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES,
+    COMMITTER_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES,
     SHARD_YIELD_MESSAGES, SMALL_WRITE_COST_MAX,
 };
 use troupe_base::request_context::TimedWrite;
-use troupe_store::integrity::row_check::Repair;
-use troupe_store::lane::{
-    Batch, Completion, LaneHandle, LanePermit, OnPersisted, Owner, PersistError, Persisted,
+use troupe_store::committer::{
+    Batch, CommitterHandle, CommitterPermit, Completion, OnPersisted, Owner, PersistError,
+    Persisted,
 };
+use troupe_store::integrity::row_check::Repair;
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
@@ -64,9 +65,9 @@ pub(super) struct ShardActor {
     requests: BTreeMap<RequestId, PendingReply>,
     next_request: RequestId,
     polls: BTreeMap<PollId, Arc<Notify>>,
-    /// Lane capacity for the next batch. It is reserved before the batch takes effect, so that the
-    /// lane never turns one away.
-    permit: Option<LanePermit>,
+    /// Committer capacity for the next batch. It is reserved before the batch takes effect, so that
+    /// the committer never turns one away.
+    permit: Option<CommitterPermit>,
     /// While a chosen proposal is submitted: the replicas that have it already, and its states.
     chosen: Option<(Acceptors, Arc<States>)>,
     /// The uncommitted batch that stores a proposal of this node's leader.
@@ -95,11 +96,11 @@ struct Tick;
 enum RowCheckResult {
     /// No row is missing, or the loss is recorded on disk.
     Verified,
-    /// Rows are missing. Lane capacity for the corrections is reserved, unless the lane has
-    /// stopped.
+    /// Rows are missing. Committer capacity for the corrections is reserved, unless the committer
+    /// has stopped.
     RowsMissing {
         recounts: Vec<Write>,
-        permit: Option<LanePermit>,
+        permit: Option<CommitterPermit>,
     },
     /// The repair could not be stored.
     Failed,
@@ -120,8 +121,8 @@ struct PendingReply {
 #[derive(Clone)]
 pub(super) struct ShardServices {
     pub(super) store: Arc<dyn Store>,
-    /// The lane that commits to `store`.
-    pub(super) lane: LaneHandle,
+    /// The committer that commits to `store`.
+    pub(super) committer: CommitterHandle,
     pub(super) poller_gauge: Arc<AtomicUsize>,
     pub(super) row_checker: Arc<RowChecker>,
     pub(super) change_logs: Arc<ChangeLogs>,
@@ -236,7 +237,8 @@ impl Handler<Persisted> for ShardActor {
 
     fn handle(&mut self, persisted: Persisted, _: &mut Context<Self>) {
         self.persisted(persisted.batch, persisted.outcome);
-        // The batch's lane capacity is released only now that the core has let go of its states.
+        // The batch's committer capacity is released only now that the core has let go of its
+        // states.
         drop(persisted.permit);
     }
 }
@@ -488,7 +490,7 @@ impl ShardActor {
             .stage_expiry(now, upto, &due, &mut |key| snapshot.stored_item(key))
     }
 
-    /// Reserves lane capacity for what was staged and submits it, or answers with the refusal.
+    /// Reserves committer capacity for what was staged and submits it, or answers with the refusal.
     fn submit(
         &mut self,
         staged: Result<Staged, WriteError>,
@@ -501,8 +503,8 @@ impl ShardActor {
         };
         self.turn_bytes = self.turn_bytes.saturating_add(staged.bytes());
 
-        if staged.needs_lane() {
-            let Some(permit) = self.services.lane.reserve(staged.bytes()) else {
+        if staged.needs_committer() {
+            let Some(permit) = self.services.committer.reserve(staged.bytes()) else {
                 return answer.send(Err(WriteError::Overloaded));
             };
             self.permit = Some(permit.for_write(timing.clone()));
@@ -516,11 +518,11 @@ impl ShardActor {
         self.step(Event::Submit { request, staged });
     }
 
-    /// Whether the rest of the shard's or the lane's bytes is reserved for small writes and for
-    /// keys' own credentials.
+    /// Whether the rest of the shard's or the committer's bytes is reserved for small writes and
+    /// for keys' own credentials.
     fn is_half_full(&self) -> bool {
         self.core.bytes_in_flight() > SHARD_BYTES_IN_FLIGHT_MAX / 2
-            || self.services.lane.waiting_bytes() > LANE_BYTES_MAX / 2
+            || self.services.committer.waiting_bytes() > COMMITTER_BYTES_MAX / 2
     }
 
     fn add_pending(&mut self, reply: PendingReply) -> RequestId {
@@ -615,7 +617,7 @@ impl ShardActor {
             self.storing = Some((batch, acceptors.id));
         }
 
-        // A permit is missing only if the lane has stopped.
+        // A permit is missing only if the committer has stopped.
         let Some(permit) = self.permit.take() else {
             return self.persisted(batch, Err(PersistError::Stopping));
         };
@@ -643,10 +645,11 @@ impl ShardActor {
         }
     }
 
-    /// Stores the shard's row now if the lane has capacity. Otherwise the next batch carries it.
+    /// Stores the shard's row now if the committer has capacity. Otherwise the next batch carries
+    /// it.
     fn store_row(&mut self) {
         if self.core.has_row_to_store() {
-            self.permit = self.services.lane.reserve(0);
+            self.permit = self.services.committer.reserve(0);
             if self.permit.is_some() {
                 self.step(Event::StoreRow);
             }
@@ -659,7 +662,7 @@ impl ShardActor {
         self.paused = Some(request);
         let ShardServices {
             store,
-            lane,
+            committer,
             row_checker,
             ..
         } = self.services.clone();
@@ -679,14 +682,14 @@ impl ShardActor {
                 Some(Repair {
                     is_loss: false,
                     writes,
-                }) => lane.store(Owner::Repair, writes).await,
+                }) => committer.store(Owner::Repair, writes).await,
                 // A loss goes through the core, which stores it together with its cleared clock.
                 Some(Repair {
                     is_loss: true,
                     writes: recounts,
                 }) => {
                     let bytes = recounts.iter().map(Write::bytes).sum();
-                    let permit = lane.reserve_next(bytes).await.ok();
+                    let permit = committer.reserve_next(bytes).await.ok();
                     return RowCheckResult::RowsMissing { recounts, permit };
                 }
             };

@@ -1,5 +1,5 @@
-//! Sends the output of all shards of one thread: batches to the lane, merges to other nodes, and
-//! answers.
+//! Sends the output of all shards of one thread: batches to the committer, merges to other nodes,
+//! and answers.
 //!
 //! A client's batch over many partitions produces one of each for every shard that it touches.
 //! Those that are produced at about the same time share one message, and merges also share one
@@ -26,7 +26,7 @@ use troupe_base::limits::{
 use troupe_base::request_context::CorrelationIds;
 use troupe_base::request_context::RequestContext;
 use troupe_causality::Context;
-use troupe_store::lane::{Batch, LaneHandle};
+use troupe_store::committer::{Batch, CommitterHandle};
 use troupe_transport::{Link, OnOutcome, Peers, Subsystem, wait_for_peers};
 
 /// Another replica has stored a batch, or has failed to.
@@ -52,7 +52,7 @@ pub(super) struct OutgoingMerge {
 pub(super) struct BatchSender {
     sender: Arc<MergeSender>,
     peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
-    lane: LaneHandle,
+    committer: CommitterHandle,
     batches: RefCell<Vec<Batch>>,
     replies: RefCell<Vec<(ReplyTo, WriteOutcome)>>,
     is_flush_scheduled: Cell<bool>,
@@ -95,7 +95,7 @@ impl Drop for PendingMerge {
 }
 
 impl BatchSender {
-    pub(super) fn new(peers: Peers, lane: LaneHandle) -> BatchSender {
+    pub(super) fn new(peers: Peers, committer: CommitterHandle) -> BatchSender {
         let sender = Arc::new(MergeSender {
             peers,
             unshared: Mutex::default(),
@@ -103,7 +103,7 @@ impl BatchSender {
         BatchSender {
             sender,
             peer_batches: RefCell::default(),
-            lane,
+            committer,
             batches: RefCell::default(),
             replies: RefCell::default(),
             is_flush_scheduled: Cell::new(false),
@@ -124,7 +124,7 @@ impl BatchSender {
         }
     }
 
-    /// Queues a batch for the lane.
+    /// Queues a batch for the committer.
     pub(super) fn persist(self: &Rc<Self>, batch: Batch) {
         self.schedule_flush();
         self.batches.borrow_mut().push(batch);
@@ -159,17 +159,17 @@ impl BatchSender {
     }
 
     fn flush_within_node(&self) {
-        self.flush_lane();
+        self.flush_committer();
         self.replies
             .take()
             .into_iter()
             .for_each(|(to, outcome)| to.send(outcome));
     }
 
-    fn flush_lane(&self) {
+    fn flush_committer(&self) {
         let batches = self.batches.take();
         if !batches.is_empty() {
-            self.lane.send_all(batches);
+            self.committer.send_all(batches);
         }
     }
 
@@ -249,7 +249,7 @@ impl BatchSender {
     fn send_now(&self, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {
         // Whatever other nodes receive must already be on its way to this node's disk, even if this
         // thread stops now.
-        self.flush_lane();
+        self.flush_committer();
         self.sender.send(peer, body, merges);
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! 1. **Stage** ([`ShardCore::stage`] and its siblings). The core computes the new states, or
 //!    refuses. A refusal leaves no trace.
-//! 2. **Submit** ([`Event::Submit`]). The new states enter the overlay and go to the lane. A
+//! 2. **Submit** ([`Event::Submit`]). The new states enter the overlay and go to the committer. A
 //!    client's write also goes to the other replicas.
 //! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its
 //!    quorum is durable or can no longer be reached.
@@ -37,7 +37,7 @@ use troupe_base::limits::{
 use troupe_base::mutation;
 use troupe_causality::{Context, Dot, Item, SeenMarker};
 use troupe_control::layout::Layout;
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 use troupe_store::range::KeyRange;
 use troupe_store::schedule::ScheduleKey;
 use troupe_store::totals::Growth;
@@ -132,8 +132,8 @@ impl Staged {
         std::mem::take(&mut self.receipts).into_vec()
     }
 
-    /// Whether it goes to the lane. A merge or a removal that changes nothing does not.
-    pub fn needs_lane(&self) -> bool {
+    /// Whether it goes to the committer. A merge or a removal that changes nothing does not.
+    pub fn needs_committer(&self) -> bool {
         self.is_write || !self.writes.is_empty() || self.register.is_some()
     }
 }
@@ -735,7 +735,7 @@ impl ShardCore {
             staged.batch.dots.push((changed, key));
         }
 
-        if why == Removal::Collected && staged.needs_lane() {
+        if why == Removal::Collected && staged.needs_committer() {
             self.clock.require_stored();
         }
         Ok(staged)
@@ -1149,7 +1149,7 @@ impl ShardCore {
 /// Steps 2 and 3: a batch from its submission to its last answer.
 impl ShardCore {
     fn submit(&mut self, request: RequestId, staged: Staged, effects: &mut Vec<Effect>) {
-        let needs_lane = staged.needs_lane();
+        let needs_committer = staged.needs_committer();
         let Staged {
             id,
             is_write,
@@ -1173,7 +1173,7 @@ impl ShardCore {
             effects.push(Effect::Answer { request, outcome: Ok(()) });
         });
 
-        if !needs_lane {
+        if !needs_committer {
             // The request changes nothing, so it is answered as soon as the states that it found
             // are stored.
             match after.and_then(|after| self.in_flight.get_mut(after)) {
@@ -1221,7 +1221,7 @@ impl ShardCore {
         )
     }
 
-    /// Hands a batch to the lane, together with the shard's row if that is out of date.
+    /// Hands a batch to the committer, together with the shard's row if that is out of date.
     fn persist(&mut self, mut writes: Vec<Write>, batch: InFlightBatch, effects: &mut Vec<Effect>) {
         let id = self.next_batch;
         self.next_batch = BatchId(id.0 + 1);
@@ -1309,8 +1309,8 @@ impl ShardCore {
         let writer = self.dots.writer();
         let mut has_sent_dots = batch.has_sent_dots_of(writer);
 
-        // Every uncommitted item was staged under this fence, on top of the refused batch. The lane
-        // will refuse those too.
+        // Every uncommitted item was staged under this fence, on top of the refused batch. The
+        // committer will refuse those too.
         if batch.fence == self.fence {
             has_sent_dots |= self
                 .in_flight
@@ -1336,7 +1336,7 @@ impl ShardCore {
 
         // A batch that was sent to other replicas may be stored there.
         let error = match batch.quorum.has_peers() {
-            true => WriteError::Unknown(UnknownCause::Lane(cause.clone())),
+            true => WriteError::Unknown(UnknownCause::Committer(cause.clone())),
             false => WriteError::from(cause.clone()),
         };
         let requests = batch.request.into_iter().chain(batch.waiting);
@@ -1451,7 +1451,7 @@ fn state_to_send(put: &Write, new: &Item<'_>, context: &Context) -> Option<ItemS
     Some(ItemState::own(partition, sort_key, row.item()))
 }
 
-/// Uncommitted items by key, encoded. They share their bytes with the lane.
+/// Uncommitted items by key, encoded. They share their bytes with the committer.
 #[derive(Clone, Debug, Default)]
 struct Overlay {
     items: BTreeMap<ItemKey, (BatchId, Bytes)>,

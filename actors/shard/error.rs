@@ -10,7 +10,7 @@ use std::error::Error;
 use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::limits::{OUTCOME_KEPT_MS, WRITE_TIMEOUT_S};
 use troupe_store::StoreError;
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 
 /// Why a write, a merge or a removal was not acknowledged.
 ///
@@ -214,7 +214,7 @@ impl From<PersistError> for WriteError {
                 WriteError::InsufficientStorage(Some(cause))
             }
             PersistError::Broken(_) | PersistError::Stopping => {
-                WriteError::Unknown(UnknownCause::Lane(cause))
+                WriteError::Unknown(UnknownCause::Committer(cause))
             }
         }
     }
@@ -223,9 +223,10 @@ impl From<PersistError> for WriteError {
 /// Why the outcome of a write is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Default, thiserror::Error)]
 pub enum UnknownCause {
-    /// The lane failed during the commit, or refused a batch that other replicas have received.
+    /// The committer failed during the commit, or refused a batch that other replicas have
+    /// received.
     #[error(transparent)]
-    Lane(PersistError),
+    Committer(PersistError),
     /// Fewer replicas than the write quorum acknowledged it.
     #[error("too few replicas answered")]
     Replicas,

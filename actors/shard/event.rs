@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use troupe_base::ids::{NodeId, WriterId};
 use troupe_causality::Context;
 use troupe_control::layout::ReplicaSet;
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 use troupe_store::{Position, Write};
 
 /// An input of [`super::ShardCore::step`].
@@ -22,7 +22,8 @@ pub enum Event {
     /// Store the shard's row in a batch of its own. Does nothing unless
     /// [`super::ShardCore::has_row_to_store`].
     StoreRow,
-    /// The lane has finished a batch. Batches finish in the order in which they were handed over.
+    /// The committer has finished a batch. Batches finish in the order in which they were handed
+    /// over.
     Persisted {
         batch: BatchId,
         /// Whether it is durable here.
@@ -105,11 +106,12 @@ pub struct RoundEnd {
 /// An output of [`super::ShardCore::step`]. The shell runs effects in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Store the writes in one transaction. Batches reach the lane in the order of these effects.
+    /// Store the writes in one transaction. Batches reach the committer in the order of these
+    /// effects.
     Persist {
         /// Comes back in [`super::Event::Persisted`].
         batch: BatchId,
-        /// Raised whenever a batch is refused. The lane then refuses every batch with an older
+        /// Raised whenever a batch is refused. The committer then refuses every batch with an older
         /// fence, because its items build on state that was never stored.
         fence: Fence,
         writes: Vec<Write>,

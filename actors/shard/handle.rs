@@ -38,8 +38,8 @@ use troupe_base::limits::{
 use troupe_base::request_context::TimedWrite;
 use troupe_causality::{Context, SeenMarker};
 use troupe_control::layout::{Layout, ReplicaSet};
+use troupe_store::committer::CommitterHandle;
 use troupe_store::integrity::row_check::Findings;
-use troupe_store::lane::LaneHandle;
 use troupe_store::range::KeyRange;
 use troupe_store::readers::{Fetch, Readers};
 use troupe_store::schedule::ScheduleKey;
@@ -68,7 +68,7 @@ struct ShardsInner {
     arbiters: Vec<ArbiterHandle>,
     status_changed: ChangeSignal,
     store: Arc<dyn Store>,
-    lane: LaneHandle,
+    committer: CommitterHandle,
     peers: Peers,
     pollers: Arc<AtomicUsize>,
     next_poll: AtomicU64,
@@ -97,8 +97,8 @@ pub struct ShardParts {
     pub clock: ClusterClock,
     pub limits: ShardLimits,
     pub store: Arc<dyn Store>,
-    /// The lane that commits to it.
-    pub lane: LaneHandle,
+    /// The committer that commits to it.
+    pub committer: CommitterHandle,
     /// The threads that the shards are spread over.
     pub threads: Vec<ArbiterHandle>,
     /// Consulted by [`Shards::may_vote`], because the node knows of data losses that its shards do
@@ -152,9 +152,9 @@ impl Shards {
         // The shards of one thread share a sender.
         for (arbiter, starts) in threads.iter().zip(by_arbiter) {
             let peers = Arc::clone(&parts.peers);
-            let lane = parts.lane.clone();
+            let committer = parts.committer.clone();
             arbiter.spawn_fn(move || {
-                let sender = Rc::new(BatchSender::new(peers, lane));
+                let sender = Rc::new(BatchSender::new(peers, committer));
                 for start in starts {
                     start(Rc::clone(&sender));
                 }
@@ -179,7 +179,7 @@ impl ShardsInner {
             published: Vec::new(),
             arbiters: parts.threads.clone(),
             store: Arc::clone(&parts.store),
-            lane: parts.lane.clone(),
+            committer: parts.committer.clone(),
             peers: Arc::clone(&parts.peers),
             pollers: Arc::default(),
             status_changed: ChangeSignal::default(),
@@ -202,7 +202,7 @@ impl ShardsInner {
     fn services(&self) -> ShardServices {
         ShardServices {
             store: Arc::clone(&self.store),
-            lane: self.lane.clone(),
+            committer: self.committer.clone(),
             poller_gauge: Arc::clone(&self.pollers),
             row_checker: Arc::clone(&self.row_checker),
             change_logs: Arc::clone(&self.change_logs),
@@ -232,7 +232,7 @@ impl ShardsInner {
 
         let mut seed = [0; 32];
         rng.fill_bytes(&mut seed);
-        let fence = self.lane.fresh_fence();
+        let fence = self.committer.fresh_fence();
         let mut core = ShardCore::open(shard, node, meta, store.epoch(), self.limits, fence, seed);
         core.restore_register(stored_register(store, shard)?);
         if is_damaged {
@@ -720,9 +720,9 @@ impl Shards {
         self.published(shard).proposal_stored(id).await;
     }
 
-    /// The lane that commits the writes of all shards.
-    pub fn lane(&self) -> &LaneHandle {
-        &self.inner.lane
+    /// The committer that commits the writes of all shards.
+    pub fn committer(&self) -> &CommitterHandle {
+        &self.inner.committer
     }
 
     /// The register of a shard, with everything that it has answered.

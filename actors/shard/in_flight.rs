@@ -2,8 +2,8 @@
 //!
 //! A value is *under way* if no comparison of replicas can see it yet, although some replica will
 //! store it. Either it is on its way to this replica's disk, or it was sent to other replicas in a
-//! batch that the local lane then refused. [`super::ShardClock`] does not close a writer id that
-//! has values under way.
+//! batch that the local committer then refused. [`super::ShardClock`] does not close a writer id
+//! that has values under way.
 
 use super::{BatchId, Fence, RequestId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -73,7 +73,7 @@ pub(super) struct InFlightBatches {
     bytes: usize,
     /// How many of them are committed locally and wait for other replicas.
     stored: usize,
-    /// Batches that the local lane refused, with their writer ids and the peers that may still
+    /// Batches that the local committer refused, with their writer ids and the peers that may still
     /// store them.
     orphans: BTreeMap<BatchId, (BTreeSet<WriterId>, BTreeSet<NodeId>)>,
     /// The writer ids of `batches` and `orphans`.
@@ -150,8 +150,8 @@ impl InFlightBatches {
         Some(batch)
     }
 
-    /// Removes a batch that the local lane refused. Peers may still store it, or a later batch that
-    /// builds on it.
+    /// Removes a batch that the local committer refused. Peers may still store it, or a later batch
+    /// that builds on it.
     pub(super) fn refused(&mut self, id: BatchId) -> Option<InFlightBatch> {
         let batch = self.end(id)?;
         assert!(

@@ -1,7 +1,7 @@
 //! A shard owns its items and serialises their writes. It is the only place where dots are minted.
 //!
 //! ```text
-//!             ShardActor (shell)                         LaneActor
+//!             ShardActor (shell)                         CommitterActor
 //!  Write, Merge ─▶ stage, Submit ─▶ ShardCore ─▶ Persist ───▶ group commit
 //!                                   │  ▲  ▲                     │
 //!  answer ◀───── Answer ◀───────────┤  │  └───── Persisted ◀────┘
@@ -70,7 +70,7 @@ pub use write::{
 };
 
 use troupe_base::ids::{ItemKey, PartitionHash, ShardIndex};
-use troupe_store::lane::{BatchId, Fence};
+use troupe_store::committer::{BatchId, Fence};
 use troupe_store::range::KeyRange;
 
 /// Identifies a request that waits for its answer. Unique within one shard.

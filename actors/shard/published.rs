@@ -15,8 +15,8 @@ use troupe_base::lock;
 use troupe_causality::Context;
 
 /// The clock and status of one shard, as its actor last published them. The actor publishes a clock
-/// after a commit and before its answer, and before it hands the lane any row that was stripped by
-/// that clock.
+/// after a commit and before its answer, and before it hands the committer any row that was
+/// stripped by that clock.
 pub(super) struct PublishedShard {
     clock: ArcSwap<PublishedClock>,
     moment: AtomicU64,

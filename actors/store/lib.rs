@@ -1,12 +1,13 @@
 //! Local storage: durable commits, snapshots, and the keyspaces they share.
 //!
-//! Writers go through a [`lane`], which commits everything queued as one group. Readers take a
+//! Writers go through a [`committer`], which commits everything queued as one group. Readers take a
 //! [`Snapshot`] and never wait for a writer.
 //!
 //! There is one implementation, [`journalled`]: a [`journal`] and memtables in front of a [`tree`].
 //! A node uses a file and [`lmdb`] for them; tests and the simulator substitute their own, from
 //! `tests/support/kit`.
 
+pub mod committer;
 mod deleted_runs;
 mod digest;
 pub mod epoch;
@@ -16,7 +17,6 @@ pub mod integrity;
 pub mod journal;
 pub mod journalled;
 mod keys;
-pub mod lane;
 pub mod lmdb;
 mod memtable;
 mod out_of_line;

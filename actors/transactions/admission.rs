@@ -1,6 +1,6 @@
 //! Lets the batches and transactions of users into a node's shards.
 //!
-//! A shard cannot interrupt a write, and the lane and the other replicas take writes of many
+//! A shard cannot interrupt a write, and the committer and the other replicas take writes of many
 //! accounts in one message. So users' batches wait here, in a fair order, and the queues behind
 //! stay short. A key's own credentials never wait here.
 

@@ -45,7 +45,8 @@ pub const BATCH_HOLD: Duration = Duration::from_secs(3);
 /// stop backups for ever.
 const UNDECIDED_WAIT: Duration = Duration::from_secs(2 * COORDINATE_TIMEOUT_S);
 
-/// Undecided shards that a hold reads at the same time. They leave room in the lanes for clients.
+/// Undecided shards that a hold reads at the same time. They leave room in the committers for
+/// clients.
 const UNDECIDED_READS_MAX: usize = 128;
 
 /// The batches and the holds at one node.

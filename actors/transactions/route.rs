@@ -165,15 +165,15 @@ impl Transactions {
         write_plan(layout, router.node(), shard)?;
 
         if waits_for_disk {
-            // A write that is handed to a stalled lane could take effect long after its client has
-            // gone. A sole replica cannot hand it over to another leader, so it does not wait to be
-            // sure of the stall.
+            // A write that is handed to a stalled committer could take effect long after its client
+            // has gone. A sole replica cannot hand it over to another leader, so it does not wait
+            // to be sure of the stall.
             let late_ms = if router.is_sole(layout, shard) {
                 LATE_COMMIT_MS
             } else {
                 STALLED_AFTER_MS
             };
-            let answered = router.shards().lane().wait_if_late(late_ms);
+            let answered = router.shards().committer().wait_if_late(late_ms);
             timeout(Duration::from_secs(STALL_WAIT_S), answered)
                 .await
                 .map_err(|_| WriteError::Overloaded)?;

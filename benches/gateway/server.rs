@@ -127,7 +127,7 @@ impl ProcessorTime {
         }
     }
 
-    /// The shares of at least one percent, the largest first: `shards 40 %, lane 23 %`.
+    /// The shares of at least one percent, the largest first: `shards 40 %, committer 23 %`.
     pub(crate) fn shares(&self) -> String {
         let mut shares: Vec<_> = self
             .0

@@ -318,8 +318,8 @@ mod tests {
     use troupe_control::ControlOptions;
     use troupe_control::layout::{Incarnation, LayoutParameters, LayoutVersion};
     use troupe_store::Epoch;
-    use troupe_store::lane::LaneHandle;
-    use troupe_store::lane::actor::LaneActor;
+    use troupe_store::committer::CommitterHandle;
+    use troupe_store::committer::actor::CommitterActor;
     use troupe_test_kit::no_peers::NoPeers;
     use troupe_test_kit::store::memory_store;
 
@@ -339,14 +339,14 @@ mod tests {
             node_key: [1; 32],
         };
         let store = Arc::new(memory_store(Epoch(1)));
-        let lane = LaneActor::start_on(
+        let committer = CommitterActor::start_on(
             &Arbiter::current(),
             store,
             Box::new(|reason| panic!("{reason}")),
         );
         Control::start(
             rows,
-            LaneHandle::new(lane.recipient()),
+            CommitterHandle::new(committer.recipient()),
             NoPeers::peers(),
             Box::new(|_, _| ()),
             options,

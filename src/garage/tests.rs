@@ -15,8 +15,8 @@ use troupe_control::{
     Permissions,
 };
 use troupe_store::Epoch;
-use troupe_store::lane::LaneHandle;
-use troupe_store::lane::actor::LaneActor;
+use troupe_store::committer::CommitterHandle;
+use troupe_store::committer::actor::CommitterActor;
 use troupe_test_kit::no_peers::NoPeers;
 use troupe_test_kit::store::memory_store;
 
@@ -47,14 +47,14 @@ async fn troupe() -> Control {
         has_peers: false,
         node_key: [1; 32],
     };
-    let lane = LaneActor::start_on(
+    let committer = CommitterActor::start_on(
         &Arbiter::current(),
         Arc::new(memory_store(Epoch(1))),
         Box::new(|reason| panic!("{reason}")),
     );
     let control = Control::start(
         &[],
-        LaneHandle::new(lane.recipient()),
+        CommitterHandle::new(committer.recipient()),
         NoPeers::peers(),
         Box::new(|_, _| ()),
         options,

@@ -4,8 +4,8 @@
 //! each thread: heartbeat timer ─▶ count ─▶ WatchdogCore ─ all counts advanced ─▶ WATCHDOG=1
 //! ```
 //!
-//! The notifying thread relies only on heartbeats. A lane that hangs in a write, or a worker in an
-//! endless loop, sends none, and the notifications stop.
+//! The notifying thread relies only on heartbeats. A committer that hangs in a write, or a worker
+//! in an endless loop, sends none, and the notifications stop.
 
 use sd_notify::NotifyState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -260,8 +260,8 @@ mod tests {
         let test = async {
             let beats = Beats::default();
             let http = Arbiter::new();
-            let lane = Arbiter::new();
-            for (thread, name) in [(&lane, "lane"), (&http, HTTP_WORKER)] {
+            let committer = Arbiter::new();
+            for (thread, name) in [(&committer, "committer"), (&http, HTTP_WORKER)] {
                 let beats = beats.clone();
                 thread.spawn_fn(move || beats.watch_this_thread(name));
             }
@@ -273,7 +273,7 @@ mod tests {
             assert_eq!(manager.recv().await.unwrap(), "WATCHDOG=1");
 
             let (release, released) = std::sync::mpsc::channel::<()>();
-            lane.spawn_fn(move || released.recv().unwrap_or_default());
+            committer.spawn_fn(move || released.recv().unwrap_or_default());
             // Pings continue until the thread has been silent for too long. Then they stop for as
             // long as it hangs.
             while timeout(Duration::from_secs(5), manager.recv())
@@ -283,16 +283,16 @@ mod tests {
             release.send(()).unwrap();
             assert_eq!(manager.recv().await.unwrap(), "WATCHDOG=1");
             http.stop();
-            lane.stop();
+            committer.stop();
         };
         let ended =
             actix::System::new().block_on(async { timeout(Duration::from_secs(120), test).await });
-        ended.expect("pings stop while the lane hangs, and resume after it");
+        ended.expect("pings stop while the committer hangs, and resume after it");
     }
 
-    const LANE: WatchedThread = WatchedThread {
+    const COMMITTER: WatchedThread = WatchedThread {
         number: 1,
-        name: "lane",
+        name: "committer",
     };
     const HTTP: WatchedThread = WatchedThread {
         number: 2,
@@ -304,25 +304,25 @@ mod tests {
     }
 
     #[test]
-    fn pings_are_sent_while_every_thread_beats_and_stop_while_a_lane_is_stuck() {
+    fn pings_are_sent_while_every_thread_beats_and_stop_while_a_committer_is_stuck() {
         let mut core = WatchdogCore::new(100);
         assert_eq!(
-            core.step(0, &counts(&[(LANE, 1), (HTTP, 1)])),
+            core.step(0, &counts(&[(COMMITTER, 1), (HTTP, 1)])),
             [Effect::Ping]
         );
         assert_eq!(
-            core.step(100, &counts(&[(LANE, 1), (HTTP, 2)])),
+            core.step(100, &counts(&[(COMMITTER, 1), (HTTP, 2)])),
             [Effect::Ping]
         );
-        let stuck = core.step(101, &counts(&[(LANE, 1), (HTTP, 3)]));
-        assert_eq!(stuck, [Effect::ReportStuck(LANE, 101)]);
+        let stuck = core.step(101, &counts(&[(COMMITTER, 1), (HTTP, 3)]));
+        assert_eq!(stuck, [Effect::ReportStuck(COMMITTER, 101)]);
         assert_eq!(
-            core.step(500, &counts(&[(LANE, 1), (HTTP, 4)])),
+            core.step(500, &counts(&[(COMMITTER, 1), (HTTP, 4)])),
             [],
             "said once"
         );
-        let back = core.step(600, &counts(&[(LANE, 2), (HTTP, 5)]));
-        assert_eq!(back, [Effect::ReportRecovered(LANE), Effect::Ping]);
+        let back = core.step(600, &counts(&[(COMMITTER, 2), (HTTP, 5)]));
+        assert_eq!(back, [Effect::ReportRecovered(COMMITTER), Effect::Ping]);
     }
 
     #[test]
@@ -338,10 +338,10 @@ mod tests {
     #[test]
     fn a_thread_that_has_ended_is_not_waited_for() {
         let mut core = WatchdogCore::new(100);
-        core.step(0, &counts(&[(LANE, 1), (HTTP, 1)]));
+        core.step(0, &counts(&[(COMMITTER, 1), (HTTP, 1)]));
         assert_eq!(
-            core.step(200, &counts(&[(HTTP, 2), (LANE, 1)])),
-            [Effect::ReportStuck(LANE, 200)]
+            core.step(200, &counts(&[(HTTP, 2), (COMMITTER, 1)])),
+            [Effect::ReportStuck(COMMITTER, 200)]
         );
         assert_eq!(core.step(300, &counts(&[(HTTP, 3)])), [Effect::Ping]);
     }

@@ -1,6 +1,6 @@
 //! Monitors whether this node's disk accepts writes, for peers and operators.
 
-use super::lane::Lane;
+use super::committer::Committer;
 use actix::Addr;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use troupe_base::clock::monotonic_now;
 use troupe_base::job::Progress;
 use troupe_base::{blocking, job, whole_file};
 use troupe_store::CommitError;
-use troupe_store::lane::actor::{CheckFreeSpace, LaneActor};
+use troupe_store::committer::actor::{CheckFreeSpace, CommitterActor};
 use troupe_transport::DiskState;
 
-/// How often a byte is written to a disk at rest, to notice that it hangs. Otherwise the lane's
-/// commits show that.
+/// How often a byte is written to a disk at rest, to notice that it hangs. Otherwise the
+/// committer's commits show that.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The same while commits are not synced yet, because the lane of a relaxed store does not wait for
-/// the disk.
+/// The same while commits are not synced yet, because the committer of a relaxed store does not
+/// wait for the disk.
 const UNSYNCED_TOUCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A disk that takes longer counts as stuck. By then, clients have used up most of their timeout.
@@ -49,25 +49,25 @@ impl Disk {
     }
 
     /// Watches the disk under `dir` until the task is aborted.
-    pub(super) fn watch(&self, dir: &Path, lane: &Lane) -> JoinHandle<()> {
-        let actor = lane.actor.clone();
-        let check_lane = move || check_lane(actor.clone());
-        let store = Arc::clone(&lane.store);
+    pub(super) fn watch(&self, dir: &Path, committer: &Committer) -> JoinHandle<()> {
+        let actor = committer.actor.clone();
+        let check_committer = move || check_committer(actor.clone());
+        let store = Arc::clone(&committer.store);
         let path = dir.join(FILE);
         let touch = move || _ = whole_file::write(&path, b"1");
         actix_rt::spawn(keep_watching(
             self.clone(),
-            check_lane,
+            check_committer,
             move || store.is_synced(),
             touch,
         ))
     }
 }
 
-/// Polls the lane, which responds only as fast as it commits, and makes a periodic test write.
+/// Polls the committer, which responds only as fast as it commits, and makes a periodic test write.
 async fn keep_watching<Check: Future<Output = DiskState>>(
     disk: Disk,
-    check_lane: impl Fn() -> Check,
+    check_committer: impl Fn() -> Check,
     is_synced: impl Fn() -> bool,
     touch: impl Fn() + Clone + Send + 'static,
 ) {
@@ -84,16 +84,16 @@ async fn keep_watching<Check: Future<Output = DiskState>>(
             let _ = disk.waits_for(blocking::run(touch.clone())).await;
         }
 
-        let state = disk.waits_for(check_lane()).await;
+        let state = disk.waits_for(check_committer()).await;
         *disk.0.lock() = state;
         job::next_second().await;
     }
 }
 
-async fn check_lane(lane: Addr<LaneActor>) -> DiskState {
-    match lane.send(CheckFreeSpace).await {
+async fn check_committer(committer: Addr<CommitterActor>) -> DiskState {
+    match committer.send(CheckFreeSpace).await {
         Ok(Err(CommitError::MapFull | CommitError::DiskFull)) => DiskState::Full,
-        // A failed store ends the process, and a lane ends only when the node stops.
+        // A failed store ends the process, and a committer ends only when the node stops.
         Ok(Ok(()) | Err(CommitError::Broken(_))) | Err(_) => DiskState::Writable,
     }
 }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn an_unresponsive_lane_marks_the_disk_as_stuck() {
+    async fn an_unresponsive_committer_marks_the_disk_as_stuck() {
         let disk = Disk::default();
         let watching = actix_rt::spawn(keep_watching(
             disk.clone(),

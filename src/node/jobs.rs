@@ -153,9 +153,9 @@ fn requests(shards: &Shards, counts: ReplicaCounts) -> JobReport {
         "Requests in the longest shard queue.",
         most as f64,
     );
-    let queued = shards.lane().waiting_bytes();
+    let queued = shards.committer().waiting_bytes();
     report.metric(
-        "lane_queue_bytes",
+        "committer_queue_bytes",
         "Bytes of batches that are queued for the disk.",
         queued as f64,
     );
@@ -442,7 +442,7 @@ fn journal(journal: &JournalStats) -> JobReport {
     report.statistic("checkpoint_lag_seconds", help, journal.lag.as_secs_f64());
 
     let commits = &journal.commits;
-    let help = "Seconds that the lane spent on groups of writes, syncs included.";
+    let help = "Seconds that the committer spent on groups of writes, syncs included.";
     report.metric("commit_seconds_total", help, commits.took.as_secs_f64());
     report.metric(
         "commit_groups_total",

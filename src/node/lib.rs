@@ -2,20 +2,20 @@
 //! which they start and stop.
 //!
 //! ```text
-//! start:  store and lane ─▶ identity ─▶ RPC port ─▶ engine ─▶ links to other nodes, admin servers ─▶ K2V server
+//! start:  store and committer ─▶ identity ─▶ RPC port ─▶ engine ─▶ links to other nodes, admin servers ─▶ K2V server
 //! stop:   K2V server (drained) ─▶ admin servers ─▶ engine (leaves) ─▶ links to other nodes ─▶ anti-entropy ─▶ shards ─▶
-//!         lane (drained) ─▶ store (marked as cleanly closed)
+//!         committer (drained) ─▶ store (marked as cleanly closed)
 //! ```
 
 mod admin;
 mod availability;
+mod committer;
 mod disk;
 mod error;
 mod file_system;
 pub mod identity;
 mod jobs;
 mod known_peers;
-mod lane;
 mod metrics;
 mod new_cluster;
 mod operator;
@@ -37,9 +37,9 @@ mod vital;
 use actix::Arbiter;
 use admin::{AdminParts, AdminServers};
 use availability::Prober;
+use committer::Committer;
 use disk::Disk;
 use identity::Identity;
-use lane::Lane;
 use operator::OperatorService;
 use parts::{NodeParts, Sample};
 use rpc::Rpc;
@@ -77,7 +77,7 @@ use troupe_membership::About;
 use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_shard::ShardLimits;
 use troupe_store::CommitError;
-use troupe_store::lane::actor::OnBroken;
+use troupe_store::committer::actor::OnBroken;
 use troupe_transport::{Environment, Subsystem};
 use upkeep::{BackupSettings, Upkeep};
 use variables::Variables;
@@ -101,7 +101,7 @@ pub struct Node {
     stop_signals: StopSignals,
     engine: Engine,
     threads: EngineThreads,
-    lane: Lane,
+    committer: Committer,
     rpc: Rpc,
     admin: AdminServers,
     k2v: K2vStop,
@@ -152,18 +152,18 @@ impl Node {
                 _ = failures.send(NodeError::StoreBroken(failure.clone()));
             }) as OnBroken
         };
-        // Asked first, because opening the lane creates a store.
+        // Asked first, because opening the committer creates a store.
         let had_store = store_identity::has_store(dir);
-        let lane = Lane::open(dir, &config.store, &beats, on_broken)?;
+        let committer = Committer::open(dir, &config.store, &beats, on_broken)?;
         // After the store, whose lock keeps a second process out of the directory.
         let identity = identity::read_or_create(dir)?;
         let id = identity.node;
 
         let disk = Disk::default();
-        let watching = disk.watch(dir, &lane);
-        let mut rpc = Rpc::bind(config, &identity, &lane.store, disk.clone())?;
+        let watching = disk.watch(dir, &committer);
+        let mut rpc = Rpc::bind(config, &identity, &committer.store, disk.clone())?;
 
-        let stores = engine_stores(dir, &lane, &rpc)?;
+        let stores = engine_stores(dir, &committer, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
         let clock = last_time::resumed_clock(dir);
         let is_copy = store_identity::is_copy(dir, had_store);
@@ -188,7 +188,7 @@ impl Node {
         // The background jobs, and the parts through which the admin API observes them.
         let stop = Stop::default();
         let metrics = Arc::new(CallMetrics::default());
-        let upkeep = Upkeep::start(config, backup, garage, id, &engine, &lane, &stop)?;
+        let upkeep = Upkeep::start(config, backup, garage, id, &engine, &committer, &stop)?;
         let is_open = Arc::new(AtomicBool::new(false));
         let backup_stop = upkeep.backup_stop.clone();
         let prober = Prober {
@@ -208,7 +208,7 @@ impl Node {
         });
         let node = Arc::new(NodeParts {
             dir: dir.clone(),
-            store: lane.store.clone(),
+            store: committer.store.clone(),
             free_space: Sample::default(),
             tree: Sample::default(),
             engine: engine.clone(),
@@ -283,7 +283,7 @@ impl Node {
             stop_signals,
             engine,
             threads,
-            lane,
+            committer,
             rpc,
             admin,
             k2v,
@@ -358,7 +358,7 @@ impl Node {
     pub async fn stop(self) -> Result<(), NodeError> {
         let Node {
             id,
-            lane,
+            committer,
             engine,
             threads,
             rpc,
@@ -389,14 +389,14 @@ impl Node {
         outlived.abort();
 
         // An interrupted round restarts after the next boot, and skips what it had repaired.
-        lane::stop_and_join(vec![threads.anti_entropy]).await;
+        committer::stop_and_join(vec![threads.anti_entropy]).await;
         time_saver.stop().await;
-        // The shards learn the outcome of what they have queued. Stopping the lane commits whatever
-        // they add.
-        lane.drain().await;
+        // The shards learn the outcome of what they have queued. Stopping the committer commits
+        // whatever they add.
+        committer.drain().await;
         drop(engine);
-        lane::stop_and_join(threads.shards).await;
-        let store = lane.stop().await;
+        committer::stop_and_join(threads.shards).await;
+        let store = committer.stop().await;
 
         // After a failure the store is not marked as cleanly closed.
         if let Ok(failure) = failed.try_recv() {
@@ -453,16 +453,16 @@ impl EngineThreads {
 }
 
 /// Also records that the node is verifying its data, which must precede any commit.
-fn engine_stores(dir: &Path, lane: &Lane, rpc: &Rpc) -> Result<EngineStores, NodeError> {
-    let store = Arc::clone(&lane.store);
+fn engine_stores(dir: &Path, committer: &Committer, rpc: &Rpc) -> Result<EngineStores, NodeError> {
+    let store = Arc::clone(&committer.store);
     let positions = Arc::new(move || Environment {
         id: store.environment_number(),
         sequence: store.last_commit().sequence,
     });
     let incarnation = OpenedIncarnation::open(dir, positions(), rpc.boot(), rand::random())?;
     Ok(EngineStores {
-        store: Arc::clone(&lane.store) as _,
-        lane: lane.handle.clone(),
+        store: Arc::clone(&committer.store) as _,
+        committer: committer.handle.clone(),
         positions,
         incarnation,
     })

@@ -8,8 +8,8 @@
 //! node_key.new-cluster written ─▶ control plane written ─▶ node_key replaced ─▶ peers, incarnation, reverted removed
 //! ```
 
+use super::committer::Committer;
 use super::identity::{self, KEY_FILE};
-use super::lane::Lane;
 use super::{NodeError, known_peers, reverted};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -29,7 +29,7 @@ const NEW_KEY_FILE: &str = "node_key.new-cluster";
 /// The opened data of a stopped node, with the plan for its new cluster.
 pub struct NewClusterPlan {
     dir: PathBuf,
-    lane: Lane,
+    committer: Committer,
     clock: ClusterClock,
     /// The id that the node will have.
     pub node: NodeId,
@@ -44,24 +44,25 @@ impl NewClusterPlan {
     pub async fn prepare(config: &Config) -> Result<NewClusterPlan, NodeError> {
         let dir = config.metadata_dir.clone();
         let old = identity::read(&dir)?.ok_or_else(|| NodeError::NothingStored(dir.clone()))?;
-        let lane = Lane::open(&dir, &config.store, &Beats::default(), || Box::new(|_| {}))?;
+        let committer =
+            Committer::open(&dir, &config.store, &Beats::default(), || Box::new(|_| {}))?;
         let new_key = identity::read_or_create_as(&dir, NEW_KEY_FILE)?;
 
         let clock = last_time::resumed_clock(&dir);
         let plan = || {
-            let rows = lane.store.snapshot()?.control()?;
+            let rows = committer.store.snapshot()?.control()?;
             Ok(NewCluster::of(&rows, old.node, new_key.node, clock.now())?)
         };
         match plan() {
             Ok(cluster) => Ok(NewClusterPlan {
                 dir,
-                lane,
+                committer,
                 clock,
                 node: new_key.node,
                 cluster,
             }),
             Err(error) => {
-                lane.stop().await.close_clean()?;
+                committer.stop().await.close_clean()?;
                 remove(&dir, NEW_KEY_FILE)?;
                 Err(error)
             }
@@ -70,7 +71,7 @@ impl NewClusterPlan {
 
     /// Closes the store without changing it.
     pub async fn cancel(self) -> Result<(), NodeError> {
-        self.lane.stop().await.close_clean()?;
+        self.committer.stop().await.close_clean()?;
         remove(&self.dir, NEW_KEY_FILE)
     }
 
@@ -82,8 +83,8 @@ impl NewClusterPlan {
         // If this clock is ahead, the node then notices that the revocation's date was wrong.
         TimeSaver::start(&self.dir, self.clock).stop().await;
 
-        let made = self.cluster.make(self.lane.handle.clone()).await;
-        self.lane.stop().await.close_clean()?;
+        let made = self.cluster.make(self.committer.handle.clone()).await;
+        self.committer.stop().await.close_clean()?;
         made?;
         let failed = |source| NodeError::MetadataDir {
             path: self.dir.clone(),

@@ -7,8 +7,8 @@ use troupe_config::Config;
 /// measured load.
 const CORES_PER_SHARD_THREAD: usize = 2;
 
-/// The most shard threads by default. All of them feed one lane, and shards take at most twice the
-/// lane's processor time. Further threads would only make their batches smaller.
+/// The most shard threads by default. All of them feed one committer, and shards take at most twice
+/// the committer's processor time. Further threads would only make their batches smaller.
 const SHARD_THREADS_DEFAULT_MAX: usize = 4;
 
 /// The threads whose number depends on the machine.

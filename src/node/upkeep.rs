@@ -1,7 +1,7 @@
 //! Maintenance of a running node's store: backups, snapshots, repairs, and following a Garage.
 
 use super::NodeError;
-use super::lane::Lane;
+use super::committer::Committer;
 use super::snapshots::Snapshots;
 use actix::Arbiter;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ impl Upkeep {
         followed: Option<GarageAdmin>,
         node: NodeId,
         engine: &Engine,
-        lane: &Lane,
+        committer: &Committer,
         stop: &Stop,
     ) -> Result<Upkeep, NodeError> {
         let Engine {
@@ -74,7 +74,7 @@ impl Upkeep {
         }
 
         let dir = &config.metadata_dir;
-        let store = &lane.store;
+        let store = &committer.store;
         let snapshots = Snapshots::new(&config.snapshots, dir, store.clone(), stop.clone());
         if let Some(interval) = config.snapshots.interval {
             snapshots.keep_taking(interval);
@@ -82,7 +82,7 @@ impl Upkeep {
         let repairs = Repairs::start(RepairParts {
             metadata_dir: dir.clone(),
             store: store.clone(),
-            lane: lane.handle.clone(),
+            committer: committer.handle.clone(),
             shards,
             replicas,
             control,

@@ -1,9 +1,9 @@
 //! Vital threads: a panic on one of them ends the node.
 //!
-//! When an actor panics, its shard or lane is lost, but the rest of the node would keep running. So
-//! a panic on such a thread ends the process. All acknowledged writes are on disk, and the next
-//! start begins a new epoch, as after any crash. A panic on any other thread does not end the
-//! process.
+//! When an actor panics, its shard or committer is lost, but the rest of the node would keep
+//! running. So a panic on such a thread ends the process. All acknowledged writes are on disk, and
+//! the next start begins a new epoch, as after any crash. A panic on any other thread does not end
+//! the process.
 
 use super::NodeError;
 use actix::Arbiter;
@@ -26,7 +26,7 @@ pub fn end_with_vital_threads() {
             report(panic);
             if IS_VITAL.get() {
                 log::error!(
-                    "a shard or lane panicked, the node ends: please report what is printed above"
+                    "a shard or committer panicked, the node ends: please report what is printed above"
                 );
                 std::process::abort();
             }

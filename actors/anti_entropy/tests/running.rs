@@ -1,4 +1,4 @@
-//! Anti-entropy as running actors: real shards, lanes and stores, and links in memory.
+//! Anti-entropy as running actors: real shards, committers and stores, and links in memory.
 
 use super::world::id;
 use crate::AntiEntropyParts;
@@ -17,8 +17,8 @@ use troupe_control::layout::{
     Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole, ZoneRedundancy,
 };
 use troupe_shard::{ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, WritePlan};
-use troupe_store::lane::LaneHandle;
-use troupe_store::lane::actor::LaneActor;
+use troupe_store::committer::CommitterHandle;
+use troupe_store::committer::actor::CommitterActor;
 use troupe_store::segments::SegmentSet;
 use troupe_store::{Epoch, ShardState, Snapshot, Store};
 use troupe_test_kit::layouts::held_by;
@@ -80,8 +80,8 @@ fn start_with_shards_on(
     let peers: Peers = network.node(id(node));
     let here = Arbiter::current();
     let store = Arc::new(memory_store(Epoch(node as u64 + 1)));
-    let lane = LaneActor::start_on(&here, Arc::clone(&store) as _, Box::new(|_| ()));
-    let lane = LaneHandle::new(lane.recipient());
+    let committer = CommitterActor::start_on(&here, Arc::clone(&store) as _, Box::new(|_| ()));
+    let committer = CommitterHandle::new(committer.recipient());
     let mut rng = rand::rngs::StdRng::seed_from_u64(node as u64);
     let parts = ShardParts {
         node: id(node),
@@ -89,7 +89,7 @@ fn start_with_shards_on(
         clock: ClusterClock::start(),
         limits: ShardLimits::default(),
         store: Arc::clone(&store) as _,
-        lane,
+        committer,
         threads: vec![arbiter.clone()],
         may_vote: Arc::new(|_| true),
         may_read: Arc::new(|_| true),

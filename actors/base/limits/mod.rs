@@ -5,9 +5,9 @@
 //! of 250 ms. A commit takes up to 0.5 s there, because it waits for the one before it.
 
 mod anti_entropy;
+mod committer;
 mod control;
 mod items;
-mod lane;
 mod maintenance;
 mod membership;
 mod quorum;
@@ -18,9 +18,9 @@ mod transport;
 mod turns;
 
 pub use anti_entropy::*;
+pub use committer::*;
 pub use control::*;
 pub use items::*;
-pub use lane::*;
 pub use maintenance::*;
 pub use membership::*;
 pub use quorum::*;

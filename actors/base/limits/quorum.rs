@@ -170,8 +170,8 @@ pub const CONDITIONAL_PAUSES_IN_DOUBT_MAX: usize = 12;
 /// proposal once this many others have decided writes after it. Then: 503, outcome unknown.
 pub const LINEAGE_LEADERS_MAX: usize = 4;
 
-/// Milliseconds that a lane may take for one commit, or for slow ones in a row, before its disk has
-/// failed. Stepping down without need costs a ballot and no request.
+/// Milliseconds that a committer may take for one commit, or for slow ones in a row, before its
+/// disk has failed. Stepping down without need costs a ballot and no request.
 pub const STALLED_AFTER_MS: u64 = 1000;
 
 /// Milliseconds from which a commit is slow. A transaction waits for some eight at its leader, far
@@ -200,12 +200,13 @@ pub const PROBATION_S: [u64; 2] = [10, 600];
 /// Ethernet holds.
 pub const LARGE_PACKET_BYTES: usize = 1500;
 
-/// Milliseconds that a lane may take for a commit before a sole replica holds conditional writes
-/// back until its end. A write in the lane cannot be withdrawn. Holding one back without need
-/// delays it by one commit.
+/// Milliseconds that a committer may take for a commit before a sole replica holds conditional
+/// writes back until its end. A write in the committer cannot be withdrawn. Holding one back
+/// without need delays it by one commit.
 pub const LATE_COMMIT_MS: u64 = 50;
 
-/// Milliseconds between two checks of whether the lane has stalled, while a leader decides a group.
+/// Milliseconds between two checks of whether the committer has stalled, while a leader decides a
+/// group.
 pub const STALL_CHECK_MS: u64 = 100;
 
 /// How long a conditional write waits for a stalled disk if no other replica can lead, in seconds.

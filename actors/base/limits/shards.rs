@@ -34,8 +34,8 @@ pub const SHARD_YIELD_BYTES: usize = 256 << 10;
 pub const SHARD_WRITES_IN_FLIGHT_MAX: usize = 4096;
 
 /// Bytes of new states of one shard that may wait for the disk, so that one busy item cannot fill
-/// the lane. Beyond it: 503, nothing applied. A larger batch is accepted when nothing else is in
-/// flight.
+/// the committer. Beyond it: 503, nothing applied. A larger batch is accepted when nothing else is
+/// in flight.
 pub const SHARD_BYTES_IN_FLIGHT_MAX: usize = 32 << 20;
 
 /// How long a write waits for the disk, in seconds: longer than any disk takes that still works,

@@ -50,7 +50,8 @@ pub const READ_AHEAD_AFTER_BYTES: usize = PAGE_BYTES_MAX;
 /// rarely less.
 pub const READ_AHEAD_CALL_BYTES: u64 = 128 << 10;
 
-/// How long a full lane refuses growing writes before it retries with one group, in milliseconds.
+/// How long a full committer refuses growing writes before it retries with one group, in
+/// milliseconds.
 pub const FULL_PROBE_INTERVAL_MS: u64 = 1000;
 
 /// Bytes of each environment's map, and of the disk below it, that only deletions may use; an
@@ -80,8 +81,8 @@ pub const STORE_HEADROOM_BYTES: u64 = 1 << 20;
 pub const DELETED_RUN_ROWS_MIN: usize = 32;
 
 /// Adjacent tombstones outside of any run that a commit passes in search of a run's end. There are
-/// that many only after the disk lost a run's row. The run then ends early, so that the lane is not
-/// held up.
+/// that many only after the disk lost a run's row. The run then ends early, so that the committer
+/// is not held up.
 pub const DELETED_RUN_SEARCH_ROWS_MAX: usize = 1024;
 
 /// Bytes of the journal, or an eighth of a smaller disk. This bounds the memory for rows that

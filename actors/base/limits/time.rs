@@ -55,7 +55,7 @@ pub const EXPIRY_INDEX_ROWS_MAX: usize = 1024;
 pub const LONG_READ_PAUSE_FACTOR: u32 = 3;
 
 /// After each commit, the deletion of expired values pauses this many times as long as that took.
-/// So it takes at most half of a lane's time.
+/// So it takes at most half of a committer's time.
 pub const EXPIRY_PAUSE_FACTOR: u32 = 1;
 
 /// A wall clock that moves by more than this against the monotonic clock has jumped. Time servers

@@ -1,6 +1,6 @@
 //! The limits of the turns that accounts take.
 
-use super::{GROUP_BYTES_MAX, LANE_BATCHES_MAX, LANE_BYTES_MAX};
+use super::{COMMITTER_BATCHES_MAX, COMMITTER_BYTES_MAX, GROUP_BYTES_MAX};
 
 /// The accounts without waiting work whose past use one fork of a fair queue remembers. Beyond it,
 /// the smallest debt is forgiven.
@@ -17,15 +17,15 @@ pub const PROCESSOR_SLICE_US: std::ops::RangeInclusive<u64> = 25..=4000;
 /// The cost of a write is the bytes of its values, and this much for each item.
 pub const ITEM_COST: usize = 1 << 10;
 
-/// The cost of each shard that a batch writes to: the least that a part takes of the lane.
-pub const PART_COST: usize = LANE_BYTES_MAX / LANE_BATCHES_MAX;
+/// The cost of each shard that a batch writes to: the least that a part takes of the committer.
+pub const PART_COST: usize = COMMITTER_BYTES_MAX / COMMITTER_BATCHES_MAX;
 
 /// The cost up to which a user's write needs no admission, and may use the second half of a shard's
-/// or the lane's bytes.
+/// or the committer's bytes.
 pub const SMALL_WRITE_COST_MAX: usize = 32 << 10;
 
 /// The cost of users' batches and transactions that run on a node at once, besides small ones and
-/// one large one: two commits of the lane. Further ones wait.
+/// one large one: two commits of the committer. Further ones wait.
 pub const ADMITTED_COST_MAX: usize = 2 * GROUP_BYTES_MAX;
 
 /// The cost from which a write holds a shard's thread for milliseconds. Those of users run one at a

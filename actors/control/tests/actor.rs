@@ -3,8 +3,8 @@ use crate::layout::LayoutParameters;
 use actix::prelude::*;
 use std::sync::Arc;
 use tokio::sync::mpsc;
-use troupe_store::lane::actor::LaneActor;
-use troupe_store::lane::{Batch, LaneHandle, Owner, PersistAll, PersistError};
+use troupe_store::committer::actor::CommitterActor;
+use troupe_store::committer::{Batch, CommitterHandle, Owner, PersistAll, PersistError};
 use troupe_store::{CommitError, Epoch, Failure, FailureCause, Snapshot};
 use troupe_test_kit::no_peers::NoPeers;
 use troupe_test_kit::store::{MemoryStore, memory_store};
@@ -24,7 +24,8 @@ fn disk() -> Arc<MemoryStore> {
     Arc::new(memory_store(Epoch(1)))
 }
 
-/// A control plane over a lane of its own, and what the lane reports when its store breaks.
+/// A control plane over a committer of its own, and what the committer reports when its store
+/// breaks.
 async fn start(
     disk: &Arc<MemoryStore>,
 ) -> (
@@ -33,12 +34,12 @@ async fn start(
 ) {
     let (report, reported) = mpsc::unbounded_channel();
     let on_broken = Box::new(move |failure: &CommitError| report.send(failure.clone()).unwrap());
-    let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(disk) as _, on_broken);
+    let committer = CommitterActor::start_on(&Arbiter::current(), Arc::clone(disk) as _, on_broken);
     let rows = disk.snapshot().unwrap().control().unwrap();
     (
         Control::start(
             &rows,
-            LaneHandle::new(lane.recipient()),
+            CommitterHandle::new(committer.recipient()),
             NoPeers::peers(),
             Box::new(|_, _| ()),
             options(1),
@@ -120,7 +121,7 @@ async fn changes_asked_for_at_once_are_all_made() {
     assert_eq!(control.snapshot().buckets().len(), 20);
 }
 
-/// Regression: a change was committed outside the lane, so the node kept serving from a failed
+/// Regression: a change was committed outside the committer, so the node kept serving from a failed
 /// environment.
 #[actix::test]
 async fn a_store_that_breaks_during_a_control_change_is_reported() {
@@ -144,17 +145,17 @@ async fn a_store_that_breaks_during_a_control_change_is_reported() {
     );
 }
 
-/// A lane whose disk takes as long as the test wants.
-struct SlowLane(mpsc::UnboundedSender<Batch>);
+/// A committer whose disk takes as long as the test wants.
+struct SlowCommitter(mpsc::UnboundedSender<Batch>);
 
-impl Actor for SlowLane {
-    type Context = Context<SlowLane>;
+impl Actor for SlowCommitter {
+    type Context = Context<SlowCommitter>;
 }
 
-impl Handler<PersistAll> for SlowLane {
+impl Handler<PersistAll> for SlowCommitter {
     type Result = ();
 
-    fn handle(&mut self, PersistAll(batches): PersistAll, _: &mut Context<SlowLane>) {
+    fn handle(&mut self, PersistAll(batches): PersistAll, _: &mut Context<SlowCommitter>) {
         batches
             .into_iter()
             .for_each(|batch| self.0.send(batch).unwrap());
@@ -162,14 +163,20 @@ impl Handler<PersistAll> for SlowLane {
 }
 
 #[actix::test]
-async fn nothing_is_published_before_the_lane_has_stored_it() {
+async fn nothing_is_published_before_the_committer_has_stored_it() {
     let (sender, mut batches) = mpsc::unbounded_channel();
-    let lane = LaneHandle::new(SlowLane(sender).start().recipient());
+    let committer = CommitterHandle::new(SlowCommitter(sender).start().recipient());
     let answer = |batch: Batch| batch.payload.send(Ok(()));
     let start = actix_rt::spawn(async move {
-        Control::start(&[], lane, NoPeers::peers(), Box::new(|_, _| ()), options(1))
-            .await
-            .unwrap()
+        Control::start(
+            &[],
+            committer,
+            NoPeers::peers(),
+            Box::new(|_, _| ()),
+            options(1),
+        )
+        .await
+        .unwrap()
     });
     let secret = batches.recv().await.unwrap();
     assert!(!start.is_finished());

@@ -12,7 +12,7 @@ use troupe_base::format::{FormatRange, FormatVersion};
 use troupe_base::limits::{CONTROL_CONFIRM_S, CONTROL_TICK_MS};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_store::CommitError;
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 use troupe_test_kit::effort::tried;
 
 /// An acknowledged change, as it must appear in the rows.

@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use troupe_store::CommitError;
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 
 fn bucket() -> impl Strategy<Value = BucketId> {
     (0..3_u8).prop_map(|byte| BucketId([byte; 32]))

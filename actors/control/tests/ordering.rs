@@ -4,7 +4,7 @@ use crate::rows::{DecreePosition, position_row};
 use troupe_base::ids::ClusterId;
 use troupe_base::limits::CONTROL_QUEUE_MAX;
 use troupe_store::CommitError;
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 
 fn started() -> ControlCore {
     let mut core = ControlCore::load(

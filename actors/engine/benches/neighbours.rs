@@ -1,5 +1,5 @@
 //! Noisy neighbours: the latency of small writes, alone and next to 32 writers that fill items of 4
-//! MiB. It runs an engine over a lane and a node's store with its checkpoints.
+//! MiB. It runs an engine over a committer and a node's store with its checkpoints.
 //!
 //! ```text
 //! cargo bench -p troupe-engine --bench neighbours [-- [--writes COUNT] [FOLDER]]
@@ -27,9 +27,9 @@ use troupe_engine::{Engine, EngineSettings, EngineStores, EngineTransport};
 use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_membership::{About, MemberId};
 use troupe_shard::{ItemWrite, ShardLimits, Shards, WriteError, WritePlan};
+use troupe_store::committer::CommitterHandle;
+use troupe_store::committer::actor::CommitterActor;
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
-use troupe_store::lane::LaneHandle;
-use troupe_store::lane::actor::LaneActor;
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::{CommitError, Epoch};
 use troupe_test_kit::layouts::held_by;
@@ -120,13 +120,13 @@ fn open(dir: &Path) -> Arc<NodeStore> {
     Arc::new(NodeStore::open(dir, &options, journal).unwrap())
 }
 
-async fn start(store: Arc<NodeStore>, lane: &Arbiter, shards: &Arbiter) -> Shards {
+async fn start(store: Arc<NodeStore>, committer: &Arbiter, shards: &Arbiter) -> Shards {
     let on_broken = Box::new(|cause: &CommitError| panic!("{cause}"));
-    let actor = LaneActor::start_on(&lane.handle(), Arc::clone(&store) as _, on_broken);
+    let actor = CommitterActor::start_on(&committer.handle(), Arc::clone(&store) as _, on_broken);
     let position = || troupe_transport::Environment { id: 1, sequence: 0 };
     let stores = EngineStores {
         store,
-        lane: LaneHandle::new(actor.recipient()),
+        committer: CommitterHandle::new(actor.recipient()),
         positions: Arc::new(position),
         incarnation: OpenedIncarnation::in_memory(position(), 1, 1),
     };
@@ -180,9 +180,9 @@ fn main() {
 }
 
 async fn measure(store: &Arc<NodeStore>, count: usize) {
-    let lane = Arbiter::new();
+    let committer = Arbiter::new();
     let shard = Arbiter::new();
-    let shards = start(Arc::clone(store), &lane, &shard).await;
+    let shards = start(Arc::clone(store), &committer, &shard).await;
     print_row("alone", &small_writes(&shards, "alone", count).await);
     let is_over = Rc::new(Cell::new(false));
     for partition in 0..HAMMERED_PARTITIONS {
@@ -201,7 +201,7 @@ async fn measure(store: &Arc<NodeStore>, count: usize) {
         &small_writes(&shards, "beside", count).await,
     );
     is_over.set(true);
-    lane.stop();
+    committer.stop();
     shard.stop();
-    lane.join().unwrap();
+    committer.join().unwrap();
 }

@@ -20,7 +20,7 @@ use troupe_causality::{HistoryStamp, StoreChange, Timeline};
 use troupe_control::layout::ShardSet;
 use troupe_shard::Shards;
 use troupe_store::Write;
-use troupe_store::lane::{Owner, PersistError};
+use troupe_store::committer::{Owner, PersistError};
 use troupe_store::timelines::{StoreProgress, Timelines};
 
 /// How long a proven rollback is a finding: long enough for a daily check to see it.
@@ -245,9 +245,11 @@ impl History {
         mutation!(HandOverLeavesNoChange => return);
 
         // The shards must be able to leave a disk that has failed.
-        let lane = self.shards.lane();
-        if !lane.is_stalled() {
-            let _ = lane.store(Owner::Repair, vec![Write::EmptyChange]).await;
+        let committer = self.shards.committer();
+        if !committer.is_stalled() {
+            let _ = committer
+                .store(Owner::Repair, vec![Write::EmptyChange])
+                .await;
         }
     }
 
@@ -279,8 +281,8 @@ impl History {
 
         let mut writes = vec![Write::PutAdoptedHistory(encode(&adopted))];
         writes.extend(along);
-        let lane = self.shards.lane();
-        lane.store(Owner::Repair, writes).await?;
+        let committer = self.shards.committer();
+        committer.store(Owner::Repair, writes).await?;
         *lock(&self.adopted) = adopted;
         Ok(())
     }

@@ -215,9 +215,10 @@ fn the_bytes_that_a_shard_has_in_flight_are_bounded() {
     );
 }
 
-/// Regression: a new state was copied for the overlay, for the lane, and for each other replica.
+/// Regression: a new state was copied for the overlay, for the committer, and for each other
+/// replica.
 #[test]
-fn a_new_state_is_encoded_once_for_the_lane_and_all_peers() {
+fn a_new_state_is_encoded_once_for_the_committer_and_all_peers() {
     let mut shard = shard();
     let plan = replicated_plan();
     let effects = shard.feed(

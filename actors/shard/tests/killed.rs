@@ -21,9 +21,9 @@ use troupe_causality::{Context, Item, Value};
 use troupe_shard::{
     Effect, Event, ItemWrite, RequestId, ShardCore, ShardLimits, ShardParts, Shards, WritePlan,
 };
+use troupe_store::committer::actor::CommitterActor;
+use troupe_store::committer::{CommitterHandle, Fence};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
-use troupe_store::lane::actor::LaneActor;
-use troupe_store::lane::{Fence, LaneHandle};
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::segments::SegmentDigests;
 use troupe_store::timelines::Timelines;
@@ -120,17 +120,17 @@ fn write(value: &'static [u8]) -> ItemWrite {
     }
 }
 
-/// Has one write acknowledged and sends another to the lane, then waits to be killed.
+/// Has one write acknowledged and sends another to the committer, then waits to be killed.
 fn run_until_killed(dir: &Path) {
     System::new().block_on(async {
         let store = Arc::new(Stalling {
             inner: open(dir, 1),
             commits: AtomicUsize::new(0),
         });
-        let lane_arbiter = Arbiter::new();
+        let committer_arbiter = Arbiter::new();
         let shard_arbiter = Arbiter::new();
-        let lane = LaneActor::start_on(
-            &lane_arbiter.handle(),
+        let committer = CommitterActor::start_on(
+            &committer_arbiter.handle(),
             Arc::clone(&store) as _,
             Box::new(|_| ()),
         );
@@ -141,7 +141,7 @@ fn run_until_killed(dir: &Path) {
             clock: ClusterClock::start(),
             limits: ShardLimits::default(),
             store,
-            lane: LaneHandle::new(lane.recipient()),
+            committer: CommitterHandle::new(committer.recipient()),
             threads: vec![shard_arbiter.handle()],
             may_vote: Arc::new(|_| true),
             may_read: Arc::new(|_| true),

@@ -16,7 +16,7 @@ use std::sync::LazyLock;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_causality::{Context, Dot, Item, Value};
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 use troupe_store::partition::CountersDelta;
 use troupe_store::{CommitError, Epoch, Position, ShardMeta, Write};
 use troupe_test_kit::layouts::held_by;

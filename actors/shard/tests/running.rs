@@ -13,8 +13,8 @@ use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_MESSAGES};
 use troupe_base::request_context::{TimedWrite, on_account};
+use troupe_store::committer::{Batch, CommitterHandle, Owner, PersistAll};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
-use troupe_store::lane::{Batch, LaneHandle, Owner, PersistAll};
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::rows::{Keyspace, RowChange};
 use troupe_store::segments::SegmentSet;
@@ -26,27 +26,27 @@ use troupe_test_kit::store::{MemoryStore, memory_store};
 const MIB: usize = 1 << 20;
 
 /// A generous bound on the tasks of this thread that a write passes through until it is answered:
-/// shard, lane, shard, client. The flooded shard gets one time slice at each.
+/// shard, committer, shard, client. The flooded shard gets one time slice at each.
 const HOPS_MAX: usize = 10;
 
-/// A lane that forwards its batches to the test.
-struct TestLane(mpsc::UnboundedSender<Batch>);
+/// A committer that forwards its batches to the test.
+struct TestCommitter(mpsc::UnboundedSender<Batch>);
 
-impl Actor for TestLane {
-    type Context = Ctx<TestLane>;
+impl Actor for TestCommitter {
+    type Context = Ctx<TestCommitter>;
 }
 
-impl Handler<PersistAll> for TestLane {
+impl Handler<PersistAll> for TestCommitter {
     type Result = ();
 
-    fn handle(&mut self, PersistAll(batches): PersistAll, _: &mut Ctx<TestLane>) {
+    fn handle(&mut self, PersistAll(batches): PersistAll, _: &mut Ctx<TestCommitter>) {
         batches
             .into_iter()
             .for_each(|batch| self.0.send(batch).unwrap());
     }
 }
 
-/// Starts all shards on this thread. Returns them with the batches that they send to the lane.
+/// Starts all shards on this thread. Returns them with the batches that they send to the committer.
 fn start(limits: ShardLimits) -> (Shards, mpsc::UnboundedReceiver<Batch>) {
     start_over(memory_store(Epoch(1)), limits)
 }
@@ -67,7 +67,7 @@ fn start_with(
         clock: ClusterClock::start(),
         limits: ShardLimits::default(),
         store: Arc::new(store),
-        lane: LaneHandle::new(TestLane(sender).start().recipient()),
+        committer: CommitterHandle::new(TestCommitter(sender).start().recipient()),
         threads: vec![Arbiter::current()],
         may_vote: Arc::new(|_| true),
         may_read: Arc::new(|_| true),
@@ -294,7 +294,8 @@ fn a_full_inbox_refuses_the_heaviest_user_and_not_the_newcomer() {
 }
 
 /// Floods the shard of one partition, then writes to another shard. Returns how many writes of the
-/// flood the lane had seen when the other write was answered, and when the flood's first write was.
+/// flood the committer had seen when the other write was answered, and when the flood's first write
+/// was.
 fn flood(count: usize, value: Vec<u8>) -> (usize, usize) {
     let client = async move {
         let (shards, mut batches) = start(ShardLimits::default());

@@ -193,7 +193,7 @@ fn a_failure_of_the_store_is_an_unknown_outcome_and_a_refusal_is_not() {
     shard.feed(NOW, write(1, "a", &Context::empty(), b"a", None));
     shard.feed(NOW, write(2, "b", &Context::empty(), b"b", None));
     let broken = PersistError::Broken(FailureCause::Io(std::io::Error::other("EIO")).into());
-    let outcome = Err(WriteError::Unknown(UnknownCause::Lane(broken.clone())));
+    let outcome = Err(WriteError::Unknown(UnknownCause::Committer(broken.clone())));
     let effects = shard.feed(NOW, refused(0, broken));
     assert_eq!(
         effects,

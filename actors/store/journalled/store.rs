@@ -275,7 +275,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 
     fn writer(&self) -> MutexGuard<'_, WriteState<F>> {
-        // A panic in a lane or a checkpoint ends the process.
+        // A panic in a committer or a checkpoint ends the process.
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -24,7 +24,7 @@ const PARTS: u64 = 8;
 /// With less free space than this, a short write is attributed to a full disk.
 const FULL_BYTES_MAX: u64 = 1 << 20;
 
-/// The file of zeros. Only the lane's thread uses it.
+/// The file of zeros. Only the committer's thread uses it.
 #[derive(Debug)]
 pub(super) struct DiskReserve {
     path: PathBuf,

@@ -7,7 +7,7 @@ use troupe_base::job;
 use troupe_base::limits::{OUTCOME_KEPT_MS, OUTCOME_PURGE_INTERVAL_S, OUTCOME_PURGE_ROWS};
 use troupe_base::process::used_shards;
 use troupe_shard::{Shards, WriteError};
-use troupe_store::lane::Owner;
+use troupe_store::committer::Owner;
 use troupe_store::outcomes::{OutcomeSpan, Outcomes};
 use troupe_store::{Write, outcomes};
 
@@ -51,7 +51,7 @@ async fn purge(shards: &Shards, shard: ShardIndex, upto_ms: u64) -> Result<(), W
             purged,
             grows: false,
         };
-        shards.lane().store(Owner::Repair, vec![write]).await?;
+        shards.committer().store(Owner::Repair, vec![write]).await?;
         job::rest(began, 1).await;
     }
 }

@@ -109,7 +109,7 @@ impl LeaderFinder {
     }
 
     pub(crate) fn stance(&self, router: &Router, shard: ShardIndex) -> Stance {
-        let is_stalled = router.shards().lane().is_stalled();
+        let is_stalled = router.shards().committer().is_stalled();
         self.succession(router, &router.layout(), shard)
             .stance(is_stalled)
     }
@@ -160,7 +160,11 @@ impl LeaderFinder {
     ) -> Contender {
         if node == router.node() {
             let probations = links.values().map(|link| link.probation);
-            let health = router.shards().lane().health().with_links(probations, now);
+            let health = router
+                .shards()
+                .committer()
+                .health()
+                .with_links(probations, now);
             return Contender {
                 node,
                 link: LinkTrust::Steady,

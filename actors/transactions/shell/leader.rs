@@ -101,7 +101,7 @@ impl Leader {
             let shards = self.router.shards();
             let is_large = shards.register(self.shard).bytes()
                 > Knob::ProposalKeptBytes.or(PROPOSAL_KEPT_BYTES_MAX);
-            if is_large && !shards.lane().is_stalled() {
+            if is_large && !shards.committer().is_stalled() {
                 // A failure leaves the proposal to `finish_idle_proposals`.
                 let _ = self.decide(&[], None).await;
             }

@@ -27,8 +27,8 @@ use troupe_config::Secret;
 use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use troupe_control::{Command, Control, ControlOptions};
 use troupe_store::Epoch;
-use troupe_store::lane::LaneHandle;
-use troupe_store::lane::actor::LaneActor;
+use troupe_store::committer::CommitterHandle;
+use troupe_store::committer::actor::CommitterActor;
 use troupe_test_kit::no_peers::NoPeers;
 use troupe_test_kit::store::memory_store;
 use troupe_transport::{DiskState, Goodbye, PeerAddr};
@@ -362,14 +362,14 @@ impl Api {
             node_key: [1; 32],
         };
         let store = Arc::new(memory_store(Epoch(1)));
-        let lane = LaneActor::start_on(
+        let committer = CommitterActor::start_on(
             &Arbiter::current(),
             store,
             Box::new(|reason| panic!("{reason}")),
         );
         let control = Control::start(
             rows,
-            LaneHandle::new(lane.recipient()),
+            CommitterHandle::new(committer.recipient()),
             NoPeers::peers(),
             Box::new(|_, _| ()),
             options,

@@ -139,6 +139,6 @@ pub(super) const DESCRIPTORS_RESERVED: usize = 64;
 /// are not authenticated yet. At most an eighth of all descriptors is reserved.
 pub(super) const DESCRIPTORS_FOR_PEERS: usize = 256;
 
-/// Descriptors that each additional worker or lane needs: its event queue, its wakers and its
+/// Descriptors that each additional worker or committer needs: its event queue, its wakers and its
 /// store's files.
 pub(super) const DESCRIPTORS_PER_THREAD: usize = 8;

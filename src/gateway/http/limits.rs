@@ -205,10 +205,9 @@ mod tests {
         HEAD_TIMEOUT, KEEP_ALIVE, LEFTOVER_BYTES_MAX, LEFTOVER_TIMEOUT,
     };
     use troupe_base::limits::{
-        BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, CONDITIONAL_ITEMS_MAX,
-        ITEM_BYTES_MAX_DEFAULT, LANE_BYTES_MAX, MARKER_BYTES_MAX, PAGE_BYTES_MAX,
-        PARTITION_KEY_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_COUNT, TAKE_ITEMS_MAX,
-        TOKEN_BYTES_MAX,
+        BATCH_BYTES_MAX, COMMITTER_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, CONDITIONAL_ITEMS_MAX,
+        ITEM_BYTES_MAX_DEFAULT, MARKER_BYTES_MAX, PAGE_BYTES_MAX, PARTITION_KEY_BYTES_MAX,
+        SHARD_BYTES_IN_FLIGHT_MAX, SHARD_COUNT, TAKE_ITEMS_MAX, TOKEN_BYTES_MAX,
     };
 
     /// The numbers in the second column of the table's row about `what`.
@@ -303,7 +302,7 @@ mod tests {
         let on_their_way = [
             mib(SHARD_BYTES_IN_FLIGHT_MAX),
             SHARD_COUNT as u64,
-            mib(LANE_BYTES_MAX),
+            mib(COMMITTER_BYTES_MAX),
         ];
         check(page, "writes on their way to the disk", &on_their_way);
         check(page, "causality token", &[TOKEN_BYTES_MAX as u64, 64]);

@@ -106,8 +106,8 @@ fn items_after_a_hang_up(query: &[(&str, &str)], element: impl Fn(String) -> Val
             .with_body(batch.to_string()),
     );
     wait_until("the batch waits for the disk", || {
-        match cluster.gauge(0, "lane_queue_bytes") {
-            0 => Err("the lane is idle".to_owned()),
+        match cluster.gauge(0, "committer_queue_bytes") {
+            0 => Err("the committer is idle".to_owned()),
             _ => Ok(()),
         }
     });

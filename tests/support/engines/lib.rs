@@ -26,8 +26,8 @@ use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_replication::Replicas;
 use troupe_shard::{ItemWrite, ShardLimits, Shards, WriteError, WritePlan};
-use troupe_store::lane::LaneHandle;
-use troupe_store::lane::actor::LaneActor;
+use troupe_store::committer::CommitterHandle;
+use troupe_store::committer::actor::CommitterActor;
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 use troupe_store::{Epoch, Snapshot};
@@ -439,15 +439,16 @@ impl Node {
         let number = u64::from(id.0[0]);
         let store = Arc::new(memory_store(Epoch(number)));
         let on_broken = Box::new(|failure: &_| panic!("{failure}"));
-        let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
-        let (disk, lane) = SlowDisk::before(lane.recipient());
+        let committer =
+            CommitterActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
+        let (disk, committer) = SlowDisk::before(committer.recipient());
         let positions = move || Environment {
             id: number,
             sequence: 0,
         };
         let stores = EngineStores {
             store: Arc::clone(&store) as _,
-            lane: LaneHandle::new(lane),
+            committer: CommitterHandle::new(committer),
             positions: Arc::new(positions),
             incarnation: OpenedIncarnation::in_memory(positions(), 1, number),
         };

@@ -1,4 +1,4 @@
-//! A disk that stalls without blocking the thread: it holds a lane's batches back.
+//! A disk that stalls without blocking the thread: it holds a committer's batches back.
 
 use actix::prelude::{
     Actor, ActorFutureExt, AsyncContext, Context, Handler, Recipient, WrapFuture,
@@ -7,8 +7,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-use troupe_base::limits::LANE_BATCHES_MAX;
-use troupe_store::lane::PersistAll;
+use troupe_base::limits::COMMITTER_BATCHES_MAX;
+use troupe_store::committer::PersistAll;
 
 /// The switch of one disk.
 #[derive(Clone, Default)]
@@ -19,7 +19,7 @@ pub struct SlowDisk {
 
 struct Gate {
     disk: SlowDisk,
-    lane: Recipient<PersistAll>,
+    committer: Recipient<PersistAll>,
     /// The batches that wait for the next flush; `None` while none runs.
     unflushed: Option<Vec<PersistAll>>,
 }
@@ -28,16 +28,18 @@ impl Gate {
     /// Passes `group` on after a flush. What arrives meanwhile shares the next one.
     fn flush(&mut self, group: Vec<PersistAll>, context: &mut Context<Gate>) {
         self.unflushed = Some(Vec::new());
-        // The lane times this flush, once it has answered the one before.
+        // The committer times this flush, once it has answered the one before.
         let answered = Duration::from_millis(1);
         let rest = self.disk.flush.get().saturating_sub(answered);
         context.run_later(answered, move |_, context| {
             let batches = group.iter().flat_map(|batches| &batches.0);
             batches.for_each(|batch| batch.payload.permit.commit_begins());
             context.run_later(rest, |gate, context| {
-                group
-                    .into_iter()
-                    .for_each(|batches| gate.lane.try_send(batches).expect("the lane runs"));
+                group.into_iter().for_each(|batches| {
+                    gate.committer
+                        .try_send(batches)
+                        .expect("the committer runs")
+                });
                 if let Some(next) = gate.unflushed.take().filter(|next| !next.is_empty()) {
                     gate.flush(next, context);
                 }
@@ -47,14 +49,14 @@ impl Gate {
 }
 
 impl SlowDisk {
-    /// Returns the switch, and the address to use in place of `lane`.
-    pub fn before(lane: Recipient<PersistAll>) -> (SlowDisk, Recipient<PersistAll>) {
+    /// Returns the switch, and the address to use in place of `committer`.
+    pub fn before(committer: Recipient<PersistAll>) -> (SlowDisk, Recipient<PersistAll>) {
         let disk = SlowDisk::default();
         let gate = Gate::create(|context| {
-            context.set_mailbox_capacity(LANE_BATCHES_MAX);
+            context.set_mailbox_capacity(COMMITTER_BATCHES_MAX);
             Gate {
                 disk: disk.clone(),
-                lane,
+                committer,
                 unflushed: None,
             }
         });
@@ -86,7 +88,11 @@ impl Handler<PersistAll> for Gate {
         if !self.disk.flush.get().is_zero() {
             return self.flush(vec![batches], context);
         }
-        let pass = |gate: &mut Gate| gate.lane.try_send(batches).expect("the lane runs");
+        let pass = |gate: &mut Gate| {
+            gate.committer
+                .try_send(batches)
+                .expect("the committer runs")
+        };
         match self.disk.resumes_at.get().filter(|at| *at > Instant::now()) {
             Some(at) => context.wait(
                 sleep_until(at)

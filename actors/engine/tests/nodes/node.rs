@@ -23,8 +23,8 @@ use troupe_integrity::store_identity;
 use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_membership::{About, MemberId};
 use troupe_shard::ShardLimits;
-use troupe_store::lane::LaneHandle;
-use troupe_store::lane::actor::LaneActor;
+use troupe_store::committer::CommitterHandle;
+use troupe_store::committer::actor::CommitterActor;
 use troupe_store::{CommitError, Epoch};
 use troupe_test_engines::SlowDisk;
 use troupe_transport::tcp::{Tcp, TcpOptions};
@@ -77,8 +77,9 @@ impl Node {
         let has_exited = Arc::new(AtomicBool::new(false));
         let exit = Arc::clone(&has_exited);
         let on_broken = Box::new(move |_: &CommitError| exit.store(true, Ordering::Relaxed));
-        let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
-        let (slow_disk, lane) = SlowDisk::before(lane.recipient());
+        let committer =
+            CommitterActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
+        let (slow_disk, committer) = SlowDisk::before(committer.recipient());
         slow_disk.set_flush(run.plan.flush(machine));
 
         let node = Rc::new(Node {
@@ -93,7 +94,7 @@ impl Node {
             stop: Notify::new(),
             has_exited,
         });
-        actix_rt::spawn(Rc::clone(&node).serve(LaneHandle::new(lane), had_store));
+        actix_rt::spawn(Rc::clone(&node).serve(CommitterHandle::new(committer), had_store));
         actix_rt::spawn(Rc::clone(&node).keep_checkpointing());
         Some(node)
     }
@@ -102,8 +103,8 @@ impl Node {
         self.has_exited.load(Ordering::Relaxed)
     }
 
-    async fn serve(self: Rc<Node>, lane: LaneHandle, had_store: bool) {
-        let stores = self.stores(lane);
+    async fn serve(self: Rc<Node>, committer: CommitterHandle, had_store: bool) {
+        let stores = self.stores(committer);
         let clock = resumed_clock(&self.folder);
         let is_copy = store_identity::is_copy(&self.folder, had_store);
         let settings = self.settings();
@@ -133,7 +134,7 @@ impl Node {
         self.has_exited.store(true, Ordering::Relaxed);
     }
 
-    fn stores(&self, lane: LaneHandle) -> EngineStores {
+    fn stores(&self, committer: CommitterHandle) -> EngineStores {
         let store = Arc::clone(&self.store);
         let positions = Arc::new(move || Environment {
             id: store.environment_number(),
@@ -147,7 +148,7 @@ impl Node {
         );
         EngineStores {
             store: Arc::clone(&self.store) as _,
-            lane,
+            committer,
             positions,
             incarnation: incarnation.expect("no fault damages a small file"),
         }

@@ -137,7 +137,7 @@ fn critical_finding(node: &Node, engine: &Engine) -> Option<&'static str> {
             "wrong_secret, other_cluster or other_version",
         ),
         (node.store.check_free_space().is_err(), "disk_full"),
-        (shards.lane().is_stalled(), "disk_stuck"),
+        (shards.committer().is_stalled(), "disk_stuck"),
         (time.latest.is_err(), "time_unknown"),
         (is_revoked_ahead, "revoked_ahead"),
     ])

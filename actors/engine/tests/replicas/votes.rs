@@ -12,8 +12,8 @@ use troupe_quorum::message::PageForm;
 use troupe_quorum::page::PageLimits;
 use troupe_shard::{ShardLimits, ShardParts, Shards};
 use troupe_store::Epoch;
-use troupe_store::lane::LaneHandle;
-use troupe_store::lane::actor::LaneActor;
+use troupe_store::committer::CommitterHandle;
+use troupe_store::committer::actor::CommitterActor;
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{BUCKET, partition, with_paused_time};
 use troupe_test_kit::network::MemoryNetwork;
@@ -23,14 +23,14 @@ fn start(may_read: impl Fn(ShardIndex) -> bool + Send + Sync + 'static) -> Shard
     let node = NodeId([1; 32]);
     let here = Arbiter::current();
     let store = Arc::new(memory_store(Epoch(1)));
-    let lane = LaneActor::start_on(&here, Arc::clone(&store) as _, Box::new(|_| ()));
+    let committer = CommitterActor::start_on(&here, Arc::clone(&store) as _, Box::new(|_| ()));
     let parts = ShardParts {
         node,
         peers: MemoryNetwork::new().node(node),
         clock: ClusterClock::start(),
         limits: ShardLimits::default(),
         store,
-        lane: LaneHandle::new(lane.recipient()),
+        committer: CommitterHandle::new(committer.recipient()),
         threads: vec![here],
         may_vote: Arc::new(|_| true),
         may_read: Arc::new(may_read),

@@ -97,7 +97,7 @@ fn a_stale_row_of_the_schedule_is_removed_unless_a_write_in_flight_does_that() {
         .stage_expiry(NOW, DUE, &due(), &mut damaged)
         .unwrap();
     assert!(
-        !staged.needs_lane(),
+        !staged.needs_committer(),
         "a damaged row waits for its replacement"
     );
 }

@@ -436,8 +436,8 @@ fn a_merged_unknown_dot_of_the_own_writer_retires_it_and_is_kept() {
     );
 }
 
-/// The lane refused a merge, and will also refuse the write queued behind it. Peers already have
-/// that write, so a write made before the second refusal arrives must not cover it.
+/// The committer refused a merge, and will also refuse the write queued behind it. Peers already
+/// have that write, so a write made before the second refusal arrives must not cover it.
 #[test]
 fn a_write_does_not_cover_an_earlier_one_that_only_peers_hold() {
     let mut replica = Replica::new();

@@ -505,7 +505,7 @@ fn no_write_takes_a_proposal_to_other_replicas_before_its_commit_has_chosen_it()
 }
 
 #[test]
-fn a_proposal_for_which_the_lane_had_no_room_holds_back_no_write() {
+fn a_proposal_for_which_the_committer_had_no_room_holds_back_no_write() {
     let mut replica = Replica::new();
     drop(replica.stage(&accept(5, 7), true).unwrap());
 

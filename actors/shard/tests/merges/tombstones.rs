@@ -91,7 +91,7 @@ fn a_live_value_is_removed_only_with_its_shard() {
             !replica
                 .stage_removal(why, &["k"], &item)
                 .unwrap()
-                .needs_lane()
+                .needs_committer()
         );
         assert!(!replica.core.has_row_to_store());
     }

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod checkpointed;
+mod committer;
 mod compacted;
 mod contract;
 mod copied;
@@ -15,7 +16,6 @@ mod full;
 mod gated;
 mod hidden;
 mod journalled;
-mod lane;
 mod losses;
 mod moments;
 mod recorded;

@@ -409,7 +409,7 @@ mod tests {
     use troupe_base::ids::{BucketId, KeyError};
     use troupe_causality::{Item, TokenError};
     use troupe_shard::UnknownCause;
-    use troupe_store::lane::PersistError;
+    use troupe_store::committer::PersistError;
 
     fn parse(body: &str) -> Result<PlainBatch, ApiError> {
         let grant = Grant::unrestricted(BucketId([0; 32]));

@@ -43,8 +43,8 @@ use troupe_control::{Command, Control, ControlOptions, KeyId};
 use troupe_replication::Replicas;
 use troupe_shard::{BatchPart, ItemWrite, MergeServer, ShardLimits, ShardParts, Shards};
 use troupe_store::Epoch;
-use troupe_store::lane::LaneHandle;
-use troupe_store::lane::actor::LaneActor;
+use troupe_store::committer::CommitterHandle;
+use troupe_store::committer::actor::CommitterActor;
 use troupe_test_kit::layouts::held_by;
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_test_kit::no_peers::NoPeers;
@@ -73,8 +73,8 @@ struct Scene {
 impl Scene {
     async fn with_items(count: usize) -> Scene {
         let peers = NoPeers::peers();
-        let (shards, lane) = start_shards(NODE, &peers);
-        let control = provisioned_control(lane).await;
+        let (shards, committer) = start_shards(NODE, &peers);
+        let control = provisioned_control(committer).await;
         let source = control.clone();
         let (replicas, _) = Replicas::new(
             NODE,
@@ -259,29 +259,29 @@ impl Scene {
     }
 }
 
-fn start_shards(node: NodeId, peers: &Peers) -> (Shards, LaneHandle) {
+fn start_shards(node: NodeId, peers: &Peers) -> (Shards, CommitterHandle) {
     let store = Arc::new(memory_store(Epoch(node.0[0].into())));
     let arbiter = Arbiter::current();
-    let lane = LaneActor::start_on(
+    let committer = CommitterActor::start_on(
         &arbiter,
         store.clone(),
         Box::new(|reason| panic!("{reason}")),
     );
-    let lane = LaneHandle::new(lane.recipient());
+    let committer = CommitterHandle::new(committer.recipient());
     let parts = ShardParts {
         node,
         peers: Arc::clone(peers),
         clock: ClusterClock::start(),
         limits: ShardLimits::default(),
         store,
-        lane: lane.clone(),
+        committer: committer.clone(),
         threads: vec![arbiter],
         may_vote: Arc::new(|_| true),
         may_read: Arc::new(|_| true),
         has_peers: Arc::new(|_| false),
         quotas: Arc::new(|_| None),
     };
-    (Shards::start(parts, &mut rand::rng()).unwrap(), lane)
+    (Shards::start(parts, &mut rand::rng()).unwrap(), committer)
 }
 
 /// In whole halves: a timer of the virtual clock is up to a millisecond late.
@@ -289,7 +289,7 @@ fn round_trips_since(began: Instant) -> f64 {
     began.elapsed().div_duration_f64(ROUND_TRIP / 2).floor() / 2.0
 }
 
-async fn provisioned_control(lane: LaneHandle) -> Control {
+async fn provisioned_control(committer: CommitterHandle) -> Control {
     let options = ControlOptions {
         node: NODE,
         first_parameters: LayoutParameters::replicated(1),
@@ -298,9 +298,15 @@ async fn provisioned_control(lane: LaneHandle) -> Control {
         has_peers: false,
         node_key: [1; 32],
     };
-    let control = Control::start(&[], lane, NoPeers::peers(), Box::new(|_, _| ()), options)
-        .await
-        .unwrap();
+    let control = Control::start(
+        &[],
+        committer,
+        NoPeers::peers(),
+        Box::new(|_, _| ()),
+        options,
+    )
+    .await
+    .unwrap();
     let role = NodeRole {
         zone: "here".to_owned(),
         capacity_bytes: Some(1_000_000),

@@ -18,7 +18,7 @@ use troupe_shard::{
     Effect, Event, ItemWrite, Moment, PeerSide, RequestId, RoundEnd, ShardCore, ShardLimits,
     States, Transition, WritePlan,
 };
-use troupe_store::lane::{BatchId, Fence};
+use troupe_store::committer::{BatchId, Fence};
 use troupe_store::{Epoch, Position, ShardMeta, StoredItem, Write};
 use troupe_test_kit::layouts::held_by;
 

@@ -21,7 +21,7 @@ use troupe_shard::{
     RoundEnd, ShardCore, ShardLimits, Staged, States, Transition, UnknownCause, WriteError,
     WritePlan,
 };
-use troupe_store::lane::{BatchId, Fence};
+use troupe_store::committer::{BatchId, Fence};
 use troupe_store::outcomes::{KnownOutcome, TransactionId};
 use troupe_store::range::KeyRange;
 use troupe_store::{Epoch, Position, StoredItem, Write};

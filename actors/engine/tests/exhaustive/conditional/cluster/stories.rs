@@ -3,7 +3,7 @@
 use super::*;
 use crate::conditional::{THREE, at};
 use troupe_base::mutation::{Mutation, turn_on};
-use troupe_store::lane::PersistError;
+use troupe_store::committer::PersistError;
 
 /// No search is deep enough for the harm that this would do: it takes four decisions.
 #[test]

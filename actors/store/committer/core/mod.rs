@@ -1,4 +1,4 @@
-//! The lane's core: decides when to commit, which batches to refuse, and which to retry.
+//! The committer's core: decides when to commit, which batches to refuse, and which to retry.
 
 mod queue;
 #[cfg(test)]
@@ -10,7 +10,7 @@ use queue::BatchQueue;
 use std::collections::{BTreeMap, VecDeque};
 use troupe_base::limits::FULL_PROBE_INTERVAL_MS;
 
-/// An input of the lane.
+/// An input of the committer.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Event<B> {
     /// A batch came out of the mailbox.
@@ -46,7 +46,7 @@ pub enum Effect<B> {
 }
 
 #[derive(Debug)]
-pub struct LaneCore<B> {
+pub struct CommitterCore<B> {
     pending: BatchQueue<B>,
     /// Groups that ran out of space, to be retried without growing batches or in halves. They
     /// precede `pending`.
@@ -75,9 +75,9 @@ enum StoreHealth {
     Broken(Failure),
 }
 
-impl<B> Default for LaneCore<B> {
-    fn default() -> LaneCore<B> {
-        LaneCore {
+impl<B> Default for CommitterCore<B> {
+    fn default() -> CommitterCore<B> {
+        CommitterCore {
             pending: BatchQueue::default(),
             retries: VecDeque::new(),
             refusals: Vec::new(),
@@ -89,7 +89,7 @@ impl<B> Default for LaneCore<B> {
     }
 }
 
-impl<B> LaneCore<B> {
+impl<B> CommitterCore<B> {
     /// Handles one event. `now_ms` comes from a monotonic clock.
     pub fn step(&mut self, now_ms: u64, event: Event<B>) -> Vec<Effect<B>> {
         let mut effects = Vec::new();

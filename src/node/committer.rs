@@ -1,4 +1,4 @@
-//! The node's store and the lane that writes to it.
+//! The node's store and the committer that writes to it.
 
 use super::{NodeError, known_peers, vital};
 use actix::{Addr, Arbiter};
@@ -13,30 +13,30 @@ use troupe_config as config;
 use troupe_config::{Bytes, StoreConfig};
 use troupe_gateway::watchdog::Beats;
 use troupe_integrity::checksums;
+use troupe_store::committer::CommitterHandle;
+use troupe_store::committer::actor::{CommitterActor, Drain, OnBroken};
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
-use troupe_store::lane::LaneHandle;
-use troupe_store::lane::actor::{Drain, LaneActor, OnBroken};
 use troupe_store::{CommitError, Epoch};
 
 /// The open store, and the threads that write to it.
-pub(super) struct Lane {
+pub(super) struct Committer {
     pub(super) store: Arc<NodeStore>,
-    pub(super) actor: Addr<LaneActor>,
-    pub(super) handle: LaneHandle,
-    /// The lane has its own thread, because commits block it.
+    pub(super) actor: Addr<CommitterActor>,
+    pub(super) handle: CommitterHandle,
+    /// The committer has its own thread, because commits block it.
     arbiter: Arbiter,
     /// The threads that checkpoint and sync the journal.
     background: [JoinHandle<()>; 2],
 }
 
-impl Lane {
-    /// Opens or creates the store of the node in `home`, and starts its lane.
+impl Committer {
+    /// Opens or creates the store of the node in `home`, and starts its committer.
     pub(super) fn open(
         home: &Path,
         config: &StoreConfig,
         beats: &Beats,
         on_broken: impl Fn() -> OnBroken,
-    ) -> Result<Lane, NodeError> {
+    ) -> Result<Committer, NodeError> {
         let is_alone = known_peers::read(home).is_ok_and(|saved| saved.peers.addrs.is_empty());
         let options = StoreOptions {
             map_size: usize::try_from(fitting_map_bytes(config.map_size_bytes))
@@ -54,9 +54,10 @@ impl Lane {
             .map_err(|(path, source)| NodeError::Snapshot { path, source })?;
         let store = Arc::new(NodeStore::open_in(home, &options)?);
 
-        let arbiter = vital::arbiter(beats, "lane")?;
-        let actor = LaneActor::start_on(&arbiter.handle(), Arc::clone(&store) as _, on_broken());
-        let handle = LaneHandle::new(actor.clone().recipient());
+        let arbiter = vital::arbiter(beats, "committer")?;
+        let actor =
+            CommitterActor::start_on(&arbiter.handle(), Arc::clone(&store) as _, on_broken());
+        let handle = CommitterHandle::new(actor.clone().recipient());
         let background = [
             in_background(
                 "checkpoint",
@@ -66,7 +67,7 @@ impl Lane {
             )?,
             in_background("sync", &store, on_broken(), NodeStore::run_syncs)?,
         ];
-        Ok(Lane {
+        Ok(Committer {
             store,
             actor,
             handle,
@@ -77,11 +78,11 @@ impl Lane {
 
     /// Commits all queued batches.
     pub(super) async fn drain(&self) {
-        // A lane that has ended has nothing queued.
+        // A committer that has ended has nothing queued.
         let _ = self.actor.send(Drain).await;
     }
 
-    /// Commits all queued batches and stops the lane. All writers must have stopped.
+    /// Commits all queued batches and stops the committer. All writers must have stopped.
     pub(super) async fn stop(self) -> Arc<NodeStore> {
         self.drain().await;
         stop_and_join(vec![self.arbiter]).await;

@@ -1,11 +1,11 @@
-//! Lane throughput: durable puts per second by writes in flight.
+//! Committer throughput: durable puts per second by writes in flight.
 //!
-//! The lane commits all that is in flight as one group.
+//! The committer commits all that is in flight as one group.
 //!
 //! ```text
-//! cargo bench -p troupe-store --bench lane [-- FOLDER]
-//! cargo bench -p troupe-store --bench lane -- --sizes 10000,100000,1000000,10000000 [FOLDER]
-//! cargo bench -p troupe-store --bench lane -- --partitions 1000000 [FOLDER]
+//! cargo bench -p troupe-store --bench committer [-- FOLDER]
+//! cargo bench -p troupe-store --bench committer -- --sizes 10000,100000,1000000,10000000 [FOLDER]
+//! cargo bench -p troupe-store --bench committer -- --partitions 1000000 [FOLDER]
 //! ```
 //!
 //! `--partitions` measures opening a store with this many partitions of one item each, which

@@ -1,6 +1,6 @@
-//! The lane's shell: an actor on its own thread, which blocks during a commit.
+//! The committer's shell: an actor on its own thread, which blocks during a commit.
 
-use super::core::{Effect, Event, LaneCore};
+use super::core::{CommitterCore, Effect, Event};
 use super::{Batch, Completion, PersistAll};
 use crate::{CommitError, Store};
 use actix::dev::channel::channel;
@@ -8,7 +8,7 @@ use actix::{Actor, ActorFutureExt, Addr, ArbiterHandle, AsyncContext, Context, H
 use std::sync::Arc;
 use std::time::Instant;
 use troupe_base::clock::monotonic_now;
-use troupe_base::limits::LANE_BATCHES_MAX;
+use troupe_base::limits::COMMITTER_BATCHES_MAX;
 
 /// Answered once everything that was queued before it is durable or refused.
 #[derive(Debug, Clone, Copy, Message)]
@@ -28,8 +28,8 @@ const DRAINS_MAX: usize = 16;
 pub type OnBroken = Box<dyn Fn(&CommitError) + Send>;
 
 /// The single writer of a store.
-pub struct LaneActor {
-    core: LaneCore<Completion>,
+pub struct CommitterActor {
+    core: CommitterCore<Completion>,
     store: Arc<dyn Store>,
     on_broken: OnBroken,
     started_at: Instant,
@@ -37,20 +37,20 @@ pub struct LaneActor {
     arrived: u64,
 }
 
-impl LaneActor {
-    /// Starts the lane of `store` on an arbiter that nothing else runs on.
+impl CommitterActor {
+    /// Starts the committer of `store` on an arbiter that nothing else runs on.
     pub fn start_on(
         arbiter: &ArbiterHandle,
         store: Arc<dyn Store>,
         on_broken: OnBroken,
-    ) -> Addr<LaneActor> {
+    ) -> Addr<CommitterActor> {
         // The mailbox is created at full capacity: `start_in_arbiter` starts with 16 slots, which
         // rejected early senders.
-        let (sender, mailbox) = channel(LANE_BATCHES_MAX + DRAINS_MAX);
+        let (sender, mailbox) = channel(COMMITTER_BATCHES_MAX + DRAINS_MAX);
         arbiter.spawn_fn(move || {
-            let core = LaneCore::default();
+            let core = CommitterCore::default();
             let started_at = monotonic_now();
-            Context::with_receiver(mailbox).run(LaneActor {
+            Context::with_receiver(mailbox).run(CommitterActor {
                 core,
                 store,
                 on_broken,
@@ -61,7 +61,7 @@ impl LaneActor {
         Addr::new(sender)
     }
 
-    fn step(&mut self, event: Event<Completion>, ctx: &mut Context<LaneActor>) {
+    fn step(&mut self, event: Event<Completion>, ctx: &mut Context<CommitterActor>) {
         let mut next = Some(event);
         while let Some(event) = next.take() {
             for effect in self.core.step(self.now_ms(), event) {
@@ -74,14 +74,16 @@ impl LaneActor {
     fn run(
         &mut self,
         effect: Effect<Completion>,
-        ctx: &mut Context<LaneActor>,
+        ctx: &mut Context<CommitterActor>,
     ) -> Option<Event<Completion>> {
         match effect {
             Effect::ScheduleFlush => {
                 // The context polls what was spawned only after it drained the mailbox:
                 // `ContextFut::poll` in actix.
                 let flush = actix::fut::ready(());
-                ctx.spawn(flush.map(|(), lane: &mut LaneActor, ctx| lane.step(Event::Flush, ctx)));
+                ctx.spawn(flush.map(|(), committer: &mut CommitterActor, ctx| {
+                    committer.step(Event::Flush, ctx)
+                }));
                 None
             }
             Effect::Commit(group) => {
@@ -135,14 +137,14 @@ impl LaneActor {
     }
 }
 
-impl Actor for LaneActor {
-    type Context = Context<LaneActor>;
+impl Actor for CommitterActor {
+    type Context = Context<CommitterActor>;
 }
 
-impl Handler<PersistAll> for LaneActor {
+impl Handler<PersistAll> for CommitterActor {
     type Result = ();
 
-    fn handle(&mut self, PersistAll(batches): PersistAll, ctx: &mut Context<LaneActor>) {
+    fn handle(&mut self, PersistAll(batches): PersistAll, ctx: &mut Context<CommitterActor>) {
         for batch in batches {
             self.arrived += 1;
             self.step(
@@ -156,20 +158,20 @@ impl Handler<PersistAll> for LaneActor {
     }
 }
 
-impl Handler<Drain> for LaneActor {
+impl Handler<Drain> for CommitterActor {
     type Result = ();
 
-    fn handle(&mut self, _: Drain, ctx: &mut Context<LaneActor>) {
+    fn handle(&mut self, _: Drain, ctx: &mut Context<CommitterActor>) {
         while !self.core.is_idle() {
             self.step(Event::Flush, ctx);
         }
     }
 }
 
-impl Handler<CheckFreeSpace> for LaneActor {
+impl Handler<CheckFreeSpace> for CommitterActor {
     type Result = Result<(), CommitError>;
 
-    fn handle(&mut self, _: CheckFreeSpace, _: &mut Context<LaneActor>) -> Self::Result {
+    fn handle(&mut self, _: CheckFreeSpace, _: &mut Context<CommitterActor>) -> Self::Result {
         self.store.check_free_space()
     }
 }

@@ -57,9 +57,9 @@ fn done(group: Vec<Batch<&'static str>>) -> Event<&'static str> {
     }
 }
 
-/// A lane with these batches queued, at 0 ms.
-fn queued(batches: &[Batch<&'static str>]) -> LaneCore<&'static str> {
-    let mut core = LaneCore::default();
+/// A committer with these batches queued, at 0 ms.
+fn queued(batches: &[Batch<&'static str>]) -> CommitterCore<&'static str> {
+    let mut core = CommitterCore::default();
     for batch in batches {
         core.step(0, Event::Arrived(batch.clone()));
     }
@@ -68,7 +68,7 @@ fn queued(batches: &[Batch<&'static str>]) -> LaneCore<&'static str> {
 
 #[track_caller]
 fn check(
-    core: &mut LaneCore<&'static str>,
+    core: &mut CommitterCore<&'static str>,
     now_ms: u64,
     event: Event<&'static str>,
     effects: &[Effect<&'static str>],
@@ -78,7 +78,7 @@ fn check(
 
 #[test]
 fn everything_that_queued_up_is_one_group_and_is_answered_after_it() {
-    let mut core = LaneCore::default();
+    let mut core = CommitterCore::default();
     let a = put(1, "a", 1, 0);
     let b = delete(2, "b", 2, 0);
     check(
@@ -115,7 +115,7 @@ fn a_group_is_committed_only_after_the_mailbox_is_drained() {
     let a = large(1, "a", 1);
     let b = large(2, "b", 2);
     let c = large(3, "c", 3);
-    let mut core = LaneCore::default();
+    let mut core = CommitterCore::default();
     check(
         &mut core,
         0,
@@ -222,7 +222,7 @@ fn batches_after_a_refused_one_are_refused_until_the_shard_raises_its_fence() {
 }
 
 #[test]
-fn a_full_lane_refuses_growing_batches_and_probes_once_a_second() {
+fn a_full_committer_refuses_growing_batches_and_probes_once_a_second() {
     let first = put(1, "first", 1, 0);
     let second = put(2, "second", 2, 0);
     let third = put(3, "third", 3, 0);
@@ -410,7 +410,7 @@ fn a_recreated_shard_is_not_fenced_by_its_predecessors_batches() {
         ..delete(order, name, 1, 0)
     };
     let mut old = Fence::first(1);
-    let mut core = LaneCore::default();
+    let mut core = CommitterCore::default();
     for order in 1..4 {
         let grow = Batch {
             grows: true,
@@ -447,7 +447,7 @@ fn a_recreated_shard_is_not_fenced_by_its_predecessors_batches() {
 
 #[test]
 fn the_first_refusal_of_the_newest_fence_decides_which_batches_are_fenced_off() {
-    let mut core = LaneCore::default();
+    let mut core = CommitterCore::default();
     // Each line: the order and fence of a refused batch, and the batches on either side of the
     // limit after it.
     for ((order, fence), admitted, fenced) in [
@@ -469,7 +469,7 @@ fn the_first_refusal_of_the_newest_fence_decides_which_batches_are_fenced_off() 
 
 mod queue {
     use super::super::*;
-    use crate::lane::Fence;
+    use crate::committer::Fence;
     use troupe_base::ids::ShardIndex;
     use troupe_base::limits::{GROUP_BATCHES_MAX, GROUP_BYTES_MAX};
 

@@ -1,4 +1,4 @@
-//! The lane as a running actor: its answers match what the store holds.
+//! The committer as a running actor: its answers match what the store holds.
 
 use crate::gated::GatedStore;
 use actix::{Arbiter, System};
@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey, WriterId};
-use troupe_base::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
+use troupe_base::limits::{COMMITTER_BATCHES_MAX, COMMITTER_BYTES_MAX};
 use troupe_causality::{Context, Dot, Item, Value};
-use troupe_store::journalled::NodeStore;
-use troupe_store::lane::actor::{Drain, LaneActor};
-use troupe_store::lane::{
-    Batch, BatchId, Completion, Fence, LaneHandle, Owner, PersistError, Persisted,
+use troupe_store::committer::actor::{CommitterActor, Drain};
+use troupe_store::committer::{
+    Batch, BatchId, CommitterHandle, Completion, Fence, Owner, PersistError, Persisted,
 };
+use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::{
     CommitError, Epoch, Failure, FailureCause, Position, ShardMeta, Snapshot, Store, Write,
@@ -47,19 +47,19 @@ fn put(number: u64) -> Write {
     )
 }
 
-/// A shard's end of its lane.
+/// A shard's end of its committer.
 #[derive(Clone)]
 struct TestSender {
-    lane: LaneHandle,
+    committer: CommitterHandle,
     done: mpsc::UnboundedSender<Persisted>,
 }
 
 impl TestSender {
-    fn new(lane: &actix::Addr<LaneActor>) -> (TestSender, Outcomes) {
+    fn new(committer: &actix::Addr<CommitterActor>) -> (TestSender, Outcomes) {
         let (done, answers) = mpsc::unbounded_channel();
         (
             TestSender {
-                lane: LaneHandle::new(lane.clone().recipient()),
+                committer: CommitterHandle::new(committer.clone().recipient()),
                 done,
             },
             Outcomes(answers),
@@ -72,7 +72,7 @@ impl TestSender {
 
     fn send_writes(&self, shard: ShardIndex, fence: Fence, number: u64, writes: Vec<Write>) {
         let permit = self
-            .lane
+            .committer
             .reserve(writes.iter().map(Write::bytes).sum())
             .unwrap();
         let completion = Completion {
@@ -80,7 +80,7 @@ impl TestSender {
             permit,
             done: Arc::new(self.done.clone()),
         };
-        self.lane.send_all(vec![Batch::new(
+        self.committer.send_all(vec![Batch::new(
             Owner::Shard(shard),
             fence,
             writes,
@@ -110,20 +110,20 @@ impl Outcomes {
     }
 }
 
-/// Runs `scenario` beside a lane on its own thread, and stops the lane afterwards.
-fn with_lane<S: Store>(
+/// Runs `scenario` beside a committer on its own thread, and stops the committer afterwards.
+fn with_committer<S: Store>(
     store: &Arc<S>,
     on_broken: impl Fn(&CommitError) + Send + 'static,
-    scenario: impl AsyncFnOnce(actix::Addr<LaneActor>),
+    scenario: impl AsyncFnOnce(actix::Addr<CommitterActor>),
 ) {
     System::new().block_on(async {
         let arbiter = Arbiter::new();
-        let lane = LaneActor::start_on(
+        let committer = CommitterActor::start_on(
             &arbiter.handle(),
             Arc::clone(store) as _,
             Box::new(on_broken),
         );
-        scenario(lane).await;
+        scenario(committer).await;
         arbiter.stop();
         arbiter.join().unwrap();
     });
@@ -134,15 +134,15 @@ fn every_answered_batch_is_there_after_a_drain_and_a_clean_close() {
     let dir = tempfile::tempdir().unwrap();
     let count = 3000;
     let store = Arc::new(open(dir.path(), 1));
-    with_lane(
+    with_committer(
         &store,
         |_| (),
-        async |lane| {
-            let (sender, mut answers) = TestSender::new(&lane);
+        async |committer| {
+            let (sender, mut answers) = TestSender::new(&committer);
             for number in 0..count {
                 sender.send(number);
             }
-            lane.send(Drain).await.unwrap();
+            committer.send(Drain).await.unwrap();
             for number in 0..count {
                 assert_eq!(answers.ready(), Some((number, Ok(()))));
             }
@@ -168,11 +168,11 @@ fn every_answered_batch_is_there_after_a_drain_and_a_clean_close() {
 #[test]
 fn a_batch_after_a_refused_one_is_refused_and_the_next_fence_is_accepted() {
     let store = Arc::new(memory_store(Epoch(1)));
-    with_lane(
+    with_committer(
         &store,
         |_| (),
-        async |lane| {
-            let (sender, mut answers) = TestSender::new(&lane);
+        async |committer| {
+            let (sender, mut answers) = TestSender::new(&committer);
             store.tree().fail(Some(CommitError::MapFull));
             sender.send(1);
             let full = Err(PersistError::Full(CommitError::MapFull));
@@ -199,11 +199,11 @@ fn a_batch_after_a_refused_one_is_refused_and_the_next_fence_is_accepted() {
 fn a_store_that_refused_a_batch_begins_a_new_epoch_even_if_it_was_closed_cleanly() {
     let dir = tempfile::tempdir().unwrap();
     let store = Arc::new(open(dir.path(), 1));
-    with_lane(
+    with_committer(
         &store,
         |_| (),
-        async |lane| {
-            let (sender, mut answers) = TestSender::new(&lane);
+        async |committer| {
+            let (sender, mut answers) = TestSender::new(&committer);
             let mut miscounted = put(1);
             if let Write::PutItem { delta, .. } = &mut miscounted {
                 delta.counters.entries = -1;
@@ -223,8 +223,8 @@ fn a_broken_store_is_reported_and_takes_nothing_more() {
     let eio = Failure::from(FailureCause::Io(std::io::Error::other("EIO")));
     let (report, reported) = std::sync::mpsc::channel();
     let on_broken = move |failure: &CommitError| report.send(failure.clone()).unwrap();
-    with_lane(&store, on_broken, async |lane| {
-        let (sender, mut answers) = TestSender::new(&lane);
+    with_committer(&store, on_broken, async |committer| {
+        let (sender, mut answers) = TestSender::new(&committer);
         store.tree().fail(Some(CommitError::Broken(eio.clone())));
         for batch in [1, 2] {
             sender.send(batch);
@@ -244,11 +244,11 @@ fn a_broken_store_is_reported_and_takes_nothing_more() {
 #[test]
 fn what_queues_up_while_a_commit_blocks_is_the_next_group() {
     let (store, begun, go_on) = GatedStore::new();
-    with_lane(
+    with_committer(
         &Arc::new(store),
         |_| (),
-        async |lane| {
-            let (sender, mut answers) = TestSender::new(&lane);
+        async |committer| {
+            let (sender, mut answers) = TestSender::new(&committer);
             sender.send(0);
             assert_eq!(begun.recv(), Ok(1));
             (1..=500).for_each(|number| sender.send(number));
@@ -268,11 +268,11 @@ fn what_queues_up_while_a_commit_blocks_is_the_next_group() {
 #[test]
 fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it() {
     let (store, begun, go_on) = GatedStore::new();
-    with_lane(
+    with_committer(
         &Arc::new(store),
         |_| (),
-        async |lane| {
-            let (sender, mut answers) = TestSender::new(&lane);
+        async |committer| {
+            let (sender, mut answers) = TestSender::new(&committer);
             let large = |number: u64| {
                 let mut item = Item::empty();
                 let value = Value::Bytes(vec![7; 4 << 20].into());
@@ -326,36 +326,36 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
 #[test]
 fn permits_count_bytes_and_batches_and_are_freed_on_drop() {
     let store = Arc::new(memory_store(Epoch(1)));
-    with_lane(
+    with_committer(
         &store,
         |_| (),
-        async |lane| {
-            let lane = LaneHandle::new(lane.recipient());
-            let half = lane.reserve(LANE_BYTES_MAX / 2).unwrap();
-            let other_half = lane.reserve(LANE_BYTES_MAX / 2).unwrap();
-            assert!(lane.reserve(1).is_none());
+        async |committer| {
+            let committer = CommitterHandle::new(committer.recipient());
+            let half = committer.reserve(COMMITTER_BYTES_MAX / 2).unwrap();
+            let other_half = committer.reserve(COMMITTER_BYTES_MAX / 2).unwrap();
+            assert!(committer.reserve(1).is_none());
             drop(half);
-            assert!(lane.reserve(LANE_BYTES_MAX / 2 + 1).is_none());
+            assert!(committer.reserve(COMMITTER_BYTES_MAX / 2 + 1).is_none());
             drop(other_half);
-            let too_large_for_any_lane = lane.reserve(2 * LANE_BYTES_MAX).unwrap();
-            assert!(lane.reserve(0).is_none(), "it is alone");
-            drop(too_large_for_any_lane);
-            let small: Vec<_> = std::iter::from_fn(|| lane.reserve(1)).collect();
-            assert_eq!(small.len(), LANE_BATCHES_MAX);
+            let too_large_for_any_committer = committer.reserve(2 * COMMITTER_BYTES_MAX).unwrap();
+            assert!(committer.reserve(0).is_none(), "it is alone");
+            drop(too_large_for_any_committer);
+            let small: Vec<_> = std::iter::from_fn(|| committer.reserve(1)).collect();
+            assert_eq!(small.len(), COMMITTER_BATCHES_MAX);
         },
     );
 }
 
 /// Keeps many batches in flight, as the shards of a node do.
 struct Node {
-    lane: actix::Addr<LaneActor>,
+    committer: actix::Addr<CommitterActor>,
     fences: BTreeMap<ShardIndex, Fence>,
 }
 
 impl Node {
     /// Sends all batches at once, and returns for each whether it was stored.
     async fn send(&mut self, batches: Vec<(Partition, Vec<Write>)>) -> Vec<bool> {
-        let (sender, mut answers) = TestSender::new(&self.lane);
+        let (sender, mut answers) = TestSender::new(&self.committer);
         let mut kept = vec![false; batches.len()];
         let shards: Vec<_> = batches
             .iter()
@@ -411,7 +411,7 @@ impl Node {
 }
 
 #[test]
-fn a_lane_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
+fn a_committer_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let small = LmdbOptions {
         map_size: 4 << 20,
@@ -419,12 +419,12 @@ fn a_lane_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
     };
     let store = Arc::new(NodeStore::open(dir.path(), &small, JOURNAL).unwrap());
     let mut model = Model::default();
-    with_lane(
+    with_committer(
         &store,
         |reason| panic!("{reason}"),
-        async |lane| {
+        async |committer| {
             let mut node = Node {
-                lane,
+                committer,
                 fences: BTreeMap::new(),
             };
             let mut round = 0;
@@ -449,7 +449,7 @@ fn a_lane_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
             );
             model.check(&*store);
 
-            // The lane refuses growing batches until its next probe.
+            // The committer refuses growing batches until its next probe.
             while node.put(&mut model, round + 1).await == 0 {}
             model.check(&*store);
         },

@@ -4,7 +4,7 @@
 //! up to [`GROUP_BYTES_MAX`], so that a small write does not wait for all large ones before it. An
 //! owner's batches keep their order: a batch is a candidate only after its predecessors are taken.
 
-use crate::lane::{Batch, Owner};
+use crate::committer::{Batch, Owner};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use troupe_base::knob::Knob;
 use troupe_base::limits::{GROUP_BATCHES_MAX, GROUP_BYTES_MAX};

@@ -1,13 +1,13 @@
-//! The lane: a store's single writer and its queue.
+//! The committer: a store's single writer and its queue.
 //!
 //! ```text
 //! writers ─── Batch ───▶ mailbox ──▶ pending ── one transaction, one fsync ──▶ disk
-//!    ▲        + LanePermit                              │
+//!    ▲        + CommitterPermit                              │
 //!    └───────────────────── Persisted ──────────────────┘
 //! ```
 //!
-//! While a commit blocks the lane's thread, the next group collects in the mailbox: the busier the
-//! lane, the larger the groups (*group commit*). Nothing waits for a timer.
+//! While a commit blocks the committer's thread, the next group collects in the mailbox: the busier
+//! the committer, the larger the groups (*group commit*). Nothing waits for a timer.
 //!
 //! Invariants, each tested in [`core`]:
 //!
@@ -29,8 +29,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::ShardIndex;
 use troupe_base::limits::{
-    LANE_BATCHES_MAX, LANE_BYTES_MAX, RECOVERY_COMMITS, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS,
-    STALLED_AFTER_MS,
+    COMMITTER_BATCHES_MAX, COMMITTER_BYTES_MAX, RECOVERY_COMMITS, SLOW_COMMIT_FACTOR,
+    SLOW_COMMIT_MS, STALLED_AFTER_MS,
 };
 use troupe_base::lock;
 use troupe_base::mutation;
@@ -87,7 +87,7 @@ impl Fence {
     }
 }
 
-/// Store these batches. They are sent through a [`LaneHandle`].
+/// Store these batches. They are sent through a [`CommitterHandle`].
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct PersistAll(pub Vec<Batch>);
@@ -97,9 +97,9 @@ pub struct PersistAll(pub Vec<Batch>);
 pub struct Completion {
     /// Comes back in [`Persisted`].
     pub batch: BatchId,
-    /// The batch's lane capacity, held until the owner receives the outcome.
-    pub permit: LanePermit,
-    /// Receives the outcome. The lane's capacity bounds the number of undelivered outcomes.
+    /// The batch's committer capacity, held until the owner receives the outcome.
+    pub permit: CommitterPermit,
+    /// Receives the outcome. The committer's capacity bounds the number of undelivered outcomes.
     pub done: Arc<dyn OnPersisted>,
 }
 
@@ -114,7 +114,7 @@ impl Completion {
     }
 }
 
-/// Receives the outcomes of batches. It runs on the lane's thread and must not block.
+/// Receives the outcomes of batches. It runs on the committer's thread and must not block.
 pub trait OnPersisted: fmt::Debug + Send + Sync {
     /// Shows the writes of a batch that snapshots now contain, before its outcome is delivered.
     fn committed(&self, _writes: &[Write]) {}
@@ -137,8 +137,8 @@ pub struct Persisted {
     pub batch: BatchId,
     /// Whether it is durable.
     pub outcome: Result<(), PersistError>,
-    /// The batch's lane capacity, freed when this is dropped.
-    pub permit: LanePermit,
+    /// The batch's committer capacity, freed when this is dropped.
+    pub permit: CommitterPermit,
 }
 
 /// A batch is not known to be stored.
@@ -153,24 +153,24 @@ pub enum PersistError {
     /// The store failed while the batch was under way: it may or may not be stored.
     #[error("the store failed: {0}")]
     Broken(#[source] Failure),
-    /// The lane has stopped: the batch may or may not be stored.
+    /// The committer has stopped: the batch may or may not be stored.
     #[error("the node is stopping")]
     Stopping,
 }
 
 /// The handle that writers send batches through. Cheap to clone.
 #[derive(Clone)]
-pub struct LaneHandle {
-    lane: Recipient<PersistAll>,
+pub struct CommitterHandle {
+    committer: Recipient<PersistAll>,
     capacity: Arc<Semaphore>,
     openings: Arc<AtomicU64>,
-    wait: Arc<LaneWait>,
+    wait: Arc<CommitterWait>,
 }
 
-/// Since when a lane has had work and has answered nothing. It is read without a lock, so a hung
-/// disk delays no reader.
+/// Since when a committer has had work and has answered nothing. It is read without a lock, so a
+/// hung disk delays no reader.
 #[derive(Debug)]
-struct LaneWait {
+struct CommitterWait {
     origin: Instant,
     /// Milliseconds after `origin`, plus one. 0 while nothing waits.
     since_ms: AtomicU64,
@@ -190,7 +190,7 @@ struct RecentCommits {
     probation: Probation,
 }
 
-impl LaneWait {
+impl CommitterWait {
     fn now_ms(&self) -> u64 {
         u64::try_from(
             monotonic_now()
@@ -215,23 +215,23 @@ impl LaneWait {
     }
 }
 
-/// Lane capacity for one batch, held from before the batch is built until its writer receives the
-/// outcome. Dropping it frees the capacity.
+/// Committer capacity for one batch, held from before the batch is built until its writer receives
+/// the outcome. Dropping it frees the capacity.
 #[derive(Debug)]
-pub struct LanePermit {
+pub struct CommitterPermit {
     _bytes: OwnedSemaphorePermit,
     followed: Option<TimedWrite>,
-    wait: Arc<LaneWait>,
+    wait: Arc<CommitterWait>,
 }
 
-impl LanePermit {
+impl CommitterPermit {
     /// Attaches the timing record of the write in the batch.
     #[must_use]
-    pub fn for_write(self, followed: Option<TimedWrite>) -> LanePermit {
-        LanePermit { followed, ..self }
+    pub fn for_write(self, followed: Option<TimedWrite>) -> CommitterPermit {
+        CommitterPermit { followed, ..self }
     }
 
-    /// Notes that the lane begins to commit the batch.
+    /// Notes that the committer begins to commit the batch.
     pub fn commit_begins(&self) {
         self.wait.begin();
     }
@@ -259,7 +259,7 @@ impl LanePermit {
         }
     }
 
-    /// Notes that the lane has answered the batch.
+    /// Notes that the committer has answered the batch.
     pub(super) fn answered(&self) {
         if self.wait.since_ms.swap(0, Ordering::Relaxed) != 0 {
             self.wait.ended.notify_waiters();
@@ -274,22 +274,22 @@ impl LanePermit {
     }
 }
 
-/// The minimum share of [`LANE_BYTES_MAX`] for a batch. It guarantees a mailbox slot for every
+/// The minimum share of [`COMMITTER_BYTES_MAX`] for a batch. It guarantees a mailbox slot for every
 /// permit.
-const BATCH_BYTES_MIN: usize = LANE_BYTES_MAX / LANE_BATCHES_MAX;
+const BATCH_BYTES_MIN: usize = COMMITTER_BYTES_MAX / COMMITTER_BATCHES_MAX;
 
 fn permits(bytes: usize) -> u32 {
-    u32::try_from(bytes.clamp(BATCH_BYTES_MIN, LANE_BYTES_MAX)).unwrap_or(u32::MAX)
+    u32::try_from(bytes.clamp(BATCH_BYTES_MIN, COMMITTER_BYTES_MAX)).unwrap_or(u32::MAX)
 }
 
-impl LaneHandle {
-    /// The one handle of a lane, to be cloned for each of its writers.
-    pub fn new(lane: Recipient<PersistAll>) -> LaneHandle {
-        LaneHandle {
-            lane,
-            capacity: Arc::new(Semaphore::new(LANE_BYTES_MAX)),
+impl CommitterHandle {
+    /// The one handle of a committer, to be cloned for each of its writers.
+    pub fn new(committer: Recipient<PersistAll>) -> CommitterHandle {
+        CommitterHandle {
+            committer,
+            capacity: Arc::new(Semaphore::new(COMMITTER_BYTES_MAX)),
             openings: Arc::new(AtomicU64::new(0)),
-            wait: Arc::new(LaneWait {
+            wait: Arc::new(CommitterWait {
                 origin: monotonic_now(),
                 since_ms: AtomicU64::new(0),
                 ended: Notify::new(),
@@ -303,13 +303,13 @@ impl LaneHandle {
         Fence::first(self.openings.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Reserves capacity for a batch of `bytes` ([`Write::bytes`]); `None` if the lane is full. A
-    /// batch larger than [`LANE_BYTES_MAX`] is admitted when the lane is empty.
-    pub fn reserve(&self, bytes: usize) -> Option<LanePermit> {
+    /// Reserves capacity for a batch of `bytes` ([`Write::bytes`]); `None` if the committer is
+    /// full. A batch larger than [`COMMITTER_BYTES_MAX`] is admitted when the committer is empty.
+    pub fn reserve(&self, bytes: usize) -> Option<CommitterPermit> {
         let permit = Arc::clone(&self.capacity)
             .try_acquire_many_owned(permits(bytes))
             .ok()?;
-        Some(LanePermit {
+        Some(CommitterPermit {
             _bytes: permit,
             followed: None,
             wait: Arc::clone(&self.wait),
@@ -320,12 +320,12 @@ impl LaneHandle {
     ///
     /// # Errors
     /// [`PersistError::Stopping`].
-    pub async fn reserve_next(&self, bytes: usize) -> Result<LanePermit, PersistError> {
+    pub async fn reserve_next(&self, bytes: usize) -> Result<CommitterPermit, PersistError> {
         let permit = Arc::clone(&self.capacity)
             .acquire_many_owned(permits(bytes))
             .await;
         let permit = permit.map_err(|_| PersistError::Stopping)?;
-        Ok(LanePermit {
+        Ok(CommitterPermit {
             _bytes: permit,
             followed: None,
             wait: Arc::clone(&self.wait),
@@ -334,10 +334,10 @@ impl LaneHandle {
 
     /// Bytes of reserved capacity.
     pub fn waiting_bytes(&self) -> usize {
-        LANE_BYTES_MAX - self.capacity.available_permits()
+        COMMITTER_BYTES_MAX - self.capacity.available_permits()
     }
 
-    /// Whether the lane has had work for [`STALLED_AFTER_MS`] without answering any of it.
+    /// Whether the committer has had work for [`STALLED_AFTER_MS`] without answering any of it.
     pub fn is_stalled(&self) -> bool {
         self.wait.waited_ms() >= STALLED_AFTER_MS
     }
@@ -364,7 +364,7 @@ impl LaneHandle {
         }
     }
 
-    /// Waits for the lane's next answer, if it has been overdue for `late_ms`.
+    /// Waits for the committer's next answer, if it has been overdue for `late_ms`.
     pub async fn wait_if_late(&self, late_ms: u64) {
         let ended = self.wait.ended.notified();
         if self.wait.waited_ms() >= late_ms {
@@ -396,12 +396,12 @@ impl LaneHandle {
             .map_or(Err(PersistError::Stopping), |persisted| persisted.outcome)
     }
 
-    /// Sends batches of several writers, each writer's in order. If the lane has stopped, each
+    /// Sends batches of several writers, each writer's in order. If the committer has stopped, each
     /// batch is answered with [`PersistError::Stopping`].
     pub fn send_all(&self, batches: Vec<Batch>) {
         self.wait.begin();
         if let Err(SendError::Full(batches) | SendError::Closed(batches)) =
-            self.lane.try_send(PersistAll(batches))
+            self.committer.try_send(PersistAll(batches))
         {
             batches
                 .0
@@ -418,7 +418,7 @@ pub struct Batch<B = Completion> {
     /// The owner raises it after each refusal. A refusal also refuses later batches with this or a
     /// lower fence.
     pub fence: Fence,
-    /// The arrival order, strictly increasing. The lane's shell sets it.
+    /// The arrival order, strictly increasing. The committer's shell sets it.
     pub order: u64,
     /// Whether the batch grows the store.
     pub grows: bool,
