@@ -8,7 +8,7 @@ use crate::early::{ForwardedCalls, Forwarder, is_distant};
 use crate::shell::changes::LeaderChanges;
 use crate::shell::settlement::finish_idle_proposals;
 use crate::shell::{LeaderQueues, enqueue};
-use crate::succession::Stance;
+use crate::succession::LeaderRole;
 use crate::take::TakeQueues;
 use crate::take_waiter::{TakeWaiter, WaiterLines};
 use std::sync::Arc;
@@ -143,7 +143,7 @@ impl Transactions {
         }
     }
 
-    /// Decides a transaction with this node as its leader. If it is [unfit](Stance::Unfit), it
+    /// Decides a transaction with this node as its leader. If it is [unfit](LeaderRole::Unfit), it
     /// refuses with [`WriteError::Overloaded`], unless it `waits_for_disk`.
     async fn run_here(
         &self,
@@ -177,7 +177,7 @@ impl Transactions {
             timeout(Duration::from_secs(STALL_WAIT_S), answered)
                 .await
                 .map_err(|_| WriteError::Overloaded)?;
-        } else if self.leaders.finder().stance(router, shard) == Stance::Unfit {
+        } else if self.leaders.finder().leader_role(router, shard) == LeaderRole::Unfit {
             return Err(WriteError::Overloaded);
         }
 

@@ -1,6 +1,6 @@
 //! Gathers what [`Succession`] ranks by: it tries the links that return, and looks for relays.
 
-use crate::succession::{Contender, Fitness, LinkTrust, Stance, Succession};
+use crate::succession::{Contender, Fitness, LeaderRole, LinkTrust, Succession};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -108,10 +108,10 @@ impl LeaderFinder {
             .is_own_first()
     }
 
-    pub(crate) fn stance(&self, router: &Router, shard: ShardIndex) -> Stance {
+    pub(crate) fn leader_role(&self, router: &Router, shard: ShardIndex) -> LeaderRole {
         let is_stalled = router.shards().committer().is_stalled();
         self.succession(router, &router.layout(), shard)
-            .stance(is_stalled)
+            .leader_role(is_stalled)
     }
 
     pub(crate) fn contender(&self, router: &Router, node: NodeId) -> Contender {

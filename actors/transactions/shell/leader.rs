@@ -5,7 +5,7 @@ use super::{LeaderQueues, Pace, Waiting, wait_while};
 use crate::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm};
 use crate::early::EarlyOutcomes;
 use crate::group::{QueuedTransaction, list_candidates};
-use crate::succession::Stance;
+use crate::succession::LeaderRole;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::collections::VecDeque;
@@ -30,7 +30,7 @@ use troupe_quorum::write::core::write_plan;
 use troupe_shard::{Proposal, Register, RegisterReply, RegisterRequest, WriteError};
 use troupe_store::segments::SegmentSet;
 
-const STANCE_CHECK: Duration = Duration::from_millis(STALL_CHECK_MS);
+const ROLE_CHECK: Duration = Duration::from_millis(STALL_CHECK_MS);
 
 pub(super) struct Leader {
     pub(super) router: Arc<Router>,
@@ -70,7 +70,7 @@ impl Leader {
             // A node that stops waits for this guard, and then gives out no other.
             let leading = queues.0.leading.try_read();
             if leading.is_err() {
-                queues.of(self.shard).shed(Stance::Stopping);
+                queues.of(self.shard).shed(LeaderRole::Stopping);
             }
 
             let Some(work) = self.next_work() else { return };
@@ -150,9 +150,9 @@ impl Leader {
 
     /// The next work that still has a client. If there is none, the task has to end.
     fn next_work(&mut self) -> Option<LeaderWork> {
-        let stance = self.queues.finder().stance(&self.router, self.shard);
+        let leader_role = self.queues.finder().leader_role(&self.router, self.shard);
         let mut queue = self.queues.of(self.shard);
-        queue.shed(stance);
+        queue.shed(leader_role);
 
         queue.settlements.retain(|(_, answer)| !answer.is_closed());
         if let Some((register, answer)) = queue.settlements.pop_front() {
@@ -226,7 +226,7 @@ impl Leader {
         let mut pending = FuturesUnordered::new();
         let mut hedge = pin!(sleep(running.hedge_delay));
         let mut awaits_peer = false;
-        let mut stance_check = pin!(sleep(STANCE_CHECK));
+        let mut leader_role_check = pin!(sleep(ROLE_CHECK));
 
         loop {
             for effect in std::mem::take(&mut effects) {
@@ -267,9 +267,9 @@ impl Leader {
                     awaits_peer = false;
                     Event::Late
                 }
-                () = &mut stance_check => {
-                    stance_check.as_mut().reset(Instant::now() + STANCE_CHECK);
-                    let Some(event) = self.check_stance(running) else { continue };
+                () = &mut leader_role_check => {
+                    leader_role_check.as_mut().reset(Instant::now() + ROLE_CHECK);
+                    let Some(event) = self.check_leader_role(running) else { continue };
                     event
                 }
             };
@@ -306,13 +306,13 @@ impl Leader {
 
     /// Refuses the queued work that another replica should do. Returns an event if that goes for
     /// the running decision too.
-    fn check_stance(&self, running: &mut Running<'_>) -> Option<Event> {
-        let stance = self.queues.finder().stance(&self.router, self.shard);
+    fn check_leader_role(&self, running: &mut Running<'_>) -> Option<Event> {
+        let leader_role = self.queues.finder().leader_role(&self.router, self.shard);
         let mut queue = self.queues.of(self.shard);
-        queue.shed(stance);
+        queue.shed(leader_role);
 
         let terms: Vec<_> = running.group.iter().map(|one| one.client.terms).collect();
-        let event = queue.tenure.interruption(stance, &terms)?;
+        let event = queue.tenure.interruption(leader_role, &terms)?;
         if matches!(event, Event::Stalled) {
             // If no other leader has settled the proposal after the first time, it waits for the
             // disk.

@@ -15,7 +15,7 @@ use crate::core::LeaderTerm;
 use crate::early::Forwarder;
 use crate::group::QueuedTransaction;
 use crate::outcomes::{OutcomeBudget, OutcomeReservation};
-use crate::succession::{QueueTerms, Stance, Tenure};
+use crate::succession::{LeaderRole, QueueTerms, Tenure};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -95,18 +95,19 @@ struct LeaderQueue {
 }
 
 impl LeaderQueue {
-    /// Refuses the queued work that this node leaves to other replicas in its present `stance`.
-    fn shed(&mut self, stance: Stance) {
-        self.tenure.observe(stance);
-        if stance == Stance::First {
+    /// Refuses the queued work that this node leaves to other replicas in its present
+    /// `leader_role`.
+    fn shed(&mut self, leader_role: LeaderRole) {
+        self.tenure.observe(leader_role);
+        if leader_role == LeaderRole::First {
             return;
         }
-        if stance.steps_down() {
+        if leader_role.steps_down() {
             self.settlements.clear();
         }
 
         let tenure = self.tenure;
-        self.refuse(|client| tenure.refusal(stance, client.terms));
+        self.refuse(|client| tenure.refusal(leader_role, client.terms));
     }
 
     fn refuse(&mut self, refusal: impl Fn(&Client) -> Option<WriteError>) {

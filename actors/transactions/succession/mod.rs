@@ -134,15 +134,15 @@ impl Succession {
     }
 
     /// What this node does with the shard's requests. `is_stalled` is the state of its disk.
-    pub(crate) fn stance(&self, is_stalled: bool) -> Stance {
+    pub(crate) fn leader_role(&self, is_stalled: bool) -> LeaderRole {
         let is_unfit = is_stalled || self.fitness_of(self.own) == Some(Fitness::SlowDisk);
 
         if is_unfit {
-            Stance::Unfit
+            LeaderRole::Unfit
         } else if self.is_own_first() {
-            Stance::First
+            LeaderRole::First
         } else {
-            Stance::Substitute
+            LeaderRole::Substitute
         }
     }
 
@@ -232,7 +232,7 @@ impl Succession {
 
 /// What a replica does with the requests of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stance {
+pub(crate) enum LeaderRole {
     /// It ranks first, and decides them all.
     First,
     /// Another replica ranks first. This one decides the requests which that one has refused, and
@@ -245,9 +245,9 @@ pub(crate) enum Stance {
     Stopping,
 }
 
-impl Stance {
+impl LeaderRole {
     pub(crate) fn steps_down(self) -> bool {
-        matches!(self, Stance::Unfit | Stance::Stopping)
+        matches!(self, LeaderRole::Unfit | LeaderRole::Stopping)
     }
 }
 
@@ -280,31 +280,47 @@ impl Tenure {
         }
     }
 
-    /// Notes the present stance.
-    pub(crate) fn observe(&mut self, stance: Stance) {
-        self.generation += u64::from(stance == Stance::First);
+    /// Notes the present leader_role.
+    pub(crate) fn observe(&mut self, leader_role: LeaderRole) {
+        self.generation += u64::from(leader_role == LeaderRole::First);
     }
 
     /// The error with which a queued request is sent on to another replica; `None` if it stays.
-    pub(crate) fn refusal(self, stance: Stance, request: QueueTerms) -> Option<WriteError> {
-        match stance {
-            Stance::Substitute if request.generation < self.generation => Some(WriteError::Yielded),
-            Stance::Unfit if !request.waits_for_disk => Some(WriteError::Overloaded),
-            Stance::Stopping if !request.waits_for_disk => Some(WriteError::Stopping),
-            Stance::First | Stance::Substitute | Stance::Unfit | Stance::Stopping => None,
+    pub(crate) fn refusal(
+        self,
+        leader_role: LeaderRole,
+        request: QueueTerms,
+    ) -> Option<WriteError> {
+        match leader_role {
+            LeaderRole::Substitute if request.generation < self.generation => {
+                Some(WriteError::Yielded)
+            }
+            LeaderRole::Unfit if !request.waits_for_disk => Some(WriteError::Overloaded),
+            LeaderRole::Stopping if !request.waits_for_disk => Some(WriteError::Stopping),
+            LeaderRole::First
+            | LeaderRole::Substitute
+            | LeaderRole::Unfit
+            | LeaderRole::Stopping => None,
         }
     }
 
     /// The event that interrupts the decision of `group`, if all its requests may go elsewhere.
-    pub(crate) fn interruption(self, stance: Stance, group: &[QueueTerms]) -> Option<Event> {
+    pub(crate) fn interruption(
+        self,
+        leader_role: LeaderRole,
+        group: &[QueueTerms],
+    ) -> Option<Event> {
         let may_all_go = group
             .iter()
-            .all(|request| self.refusal(stance, *request).is_some());
-        match stance {
-            Stance::Unfit if may_all_go => Some(Event::Stalled),
+            .all(|request| self.refusal(leader_role, *request).is_some());
+        match leader_role {
+            LeaderRole::Unfit if may_all_go => Some(Event::Stalled),
             // A settlement has no requests, and the better leaders were asked for it already.
-            Stance::Substitute if may_all_go && !group.is_empty() => Some(Event::Superseded),
-            Stance::First | Stance::Substitute | Stance::Unfit | Stance::Stopping => None,
+            LeaderRole::Substitute if may_all_go && !group.is_empty() => Some(Event::Superseded),
+            LeaderRole::First
+            | LeaderRole::Substitute
+            | LeaderRole::Unfit
+            | LeaderRole::Stopping => None,
         }
     }
 

@@ -80,19 +80,22 @@ fn a_present_fault_ranks_behind_a_past_one() {
 
 #[test]
 fn a_slow_leader_steps_down_only_for_a_quick_majority_and_a_stalled_one_always() {
-    let stance = |links, health| seen_by(0, links, health).stance(false);
+    let leader_role = |links, health| seen_by(0, links, health).leader_role(false);
     assert_eq!(
-        stance([Healed; 3], [SLOW, WAS_SLOW, WAS_CUT_OFF]),
-        Stance::Unfit
-    );
-    assert_eq!(stance([Steady; 3], [SLOW, SLOW, WELL]), Stance::First);
-    assert_eq!(
-        stance([Steady, Down, Steady], [SLOW, WELL, WELL]),
-        Stance::First
+        leader_role([Healed; 3], [SLOW, WAS_SLOW, WAS_CUT_OFF]),
+        LeaderRole::Unfit
     );
     assert_eq!(
-        seen_by(0, [Steady; 3], [SLOW; 3]).stance(true),
-        Stance::Unfit
+        leader_role([Steady; 3], [SLOW, SLOW, WELL]),
+        LeaderRole::First
+    );
+    assert_eq!(
+        leader_role([Steady, Down, Steady], [SLOW, WELL, WELL]),
+        LeaderRole::First
+    );
+    assert_eq!(
+        seen_by(0, [Steady; 3], [SLOW; 3]).leader_role(true),
+        LeaderRole::Unfit
     );
 }
 
@@ -105,10 +108,10 @@ fn a_node_whose_links_are_all_untried_does_not_put_itself_first() {
 fn a_relay_is_sought_for_a_better_leader_only_and_restores_its_rank() {
     let mut seen = seen_by(1, [Down, Steady, Healed], [WELL; 3]);
     assert!(matches!(seen.in_need_of_relay()[..], [only] if only.node == node(0)));
-    assert_eq!(seen.stance(false), Stance::First);
+    assert_eq!(seen.leader_role(false), LeaderRole::First);
 
     seen.contenders[0].relay = Some(node(2));
-    assert_eq!(seen.stance(false), Stance::Substitute);
+    assert_eq!(seen.leader_role(false), LeaderRole::Substitute);
 }
 
 #[test]
@@ -125,12 +128,16 @@ fn a_substitute_yields_a_request_unless_the_better_leader_has_just_refused_it() 
     let while_first = tenure.admit(true, false);
     let refused_elsewhere = tenure.admit(false, false);
     let group = [while_first, refused_elsewhere];
-    let refusals = group.map(|request| tenure.refusal(Stance::Substitute, request));
+    let refusals = group.map(|request| tenure.refusal(LeaderRole::Substitute, request));
     assert_eq!(refusals, [Some(WriteError::Yielded), None]);
-    assert!(tenure.interruption(Stance::Substitute, &group).is_none());
+    assert!(
+        tenure
+            .interruption(LeaderRole::Substitute, &group)
+            .is_none()
+    );
 
     assert_eq!(tenure.pause(false, CONDITIONAL_PAUSES_MS[0], 1000, 0), 1000);
-    let interruption = tenure.interruption(Stance::Substitute, &group);
+    let interruption = tenure.interruption(LeaderRole::Substitute, &group);
     assert!(matches!(interruption, Some(Event::Superseded)));
 }
 
@@ -138,16 +145,16 @@ fn a_substitute_yields_a_request_unless_the_better_leader_has_just_refused_it() 
 fn a_leader_that_steps_down_keeps_what_no_other_replica_would_take() {
     let mut tenure = Tenure::default();
     let group = [false, true].map(|waits_for_disk| tenure.admit(true, waits_for_disk));
-    let refusals = |stance| group.map(|request| tenure.refusal(stance, request));
+    let refusals = |leader_role| group.map(|request| tenure.refusal(leader_role, request));
     assert_eq!(
-        refusals(Stance::Unfit),
+        refusals(LeaderRole::Unfit),
         [Some(WriteError::Overloaded), None]
     );
     assert_eq!(
-        refusals(Stance::Stopping),
+        refusals(LeaderRole::Stopping),
         [Some(WriteError::Stopping), None]
     );
-    assert!(tenure.interruption(Stance::Unfit, &group).is_none());
+    assert!(tenure.interruption(LeaderRole::Unfit, &group).is_none());
 }
 
 #[test]
