@@ -160,7 +160,7 @@ fn fetch_pages(
     queries: &[PageQuery<'_>],
     budget: &PageBudget,
 ) -> Fetch {
-    // The rehearsal may run on another thread, so it gets its own copy of the queries.
+    // The prefetch may run on another thread, so it gets its own copy of the queries.
     let owned = |query: &PageQuery<'_>| {
         (
             query.selection.clone(),
@@ -430,11 +430,11 @@ pub(super) async fn fetch_index_page(
         page.expire(snapshot, bucket, now, due_rows_max)
     };
 
-    let rehearsal = || {
+    let prefetch = || {
         let range = range.clone();
         move |snapshot: &StoreSnapshot<'_>| _ = read(snapshot, &range, EXPIRY_INDEX_ROWS_MAX)
     };
-    shards.readers().fetch(store, rehearsal).done().await?;
+    shards.readers().fetch(store, prefetch).done().await?;
     let page = read(&store.snapshot()?, range, EXPIRY_INDEX_ROWS_MAX)?;
     if let Some(page) = page {
         return Ok(page);

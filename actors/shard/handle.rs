@@ -47,7 +47,7 @@ use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
 use troupe_store::{
     FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot, outcomes,
-    rehearse_writes,
+    prefetch_writes,
 };
 use troupe_transport::{Peers, wait_for_peers};
 
@@ -474,14 +474,14 @@ impl Shards {
         why: Removal,
         rows: Vec<(Partition, SortKey)>,
     ) -> Result<(), WriteError> {
-        let rehearsal = |rows: &Vec<(Partition, SortKey)>, snapshot: &StoreSnapshot<'_>| {
-            rehearse_writes(
+        let prefetch = |rows: &Vec<(Partition, SortKey)>, snapshot: &StoreSnapshot<'_>| {
+            prefetch_writes(
                 snapshot,
                 rows.iter()
                     .map(|(partition, sort_key)| (partition, sort_key)),
             );
         };
-        in_memory(self.fetch(|| rows.clone(), rehearsal)).await?;
+        in_memory(self.fetch(|| rows.clone(), prefetch)).await?;
         self.commit(shard, |answer| ShardRequest::Remove { why, rows, answer })
             .await
             .map(drop)
@@ -495,14 +495,14 @@ impl Shards {
         upto: WallMs,
         rows: Vec<ScheduleKey>,
     ) -> Result<(), WriteError> {
-        let rehearsal = |rows: &Vec<ScheduleKey>, snapshot: &StoreSnapshot<'_>| {
+        let prefetch = |rows: &Vec<ScheduleKey>, snapshot: &StoreSnapshot<'_>| {
             for row in rows {
                 let _ = snapshot.is_scheduled(row);
                 let _ = snapshot.partition(row.item.partition);
                 let _ = snapshot.stored_item(&row.item);
             }
         };
-        in_memory(self.fetch(|| rows.clone(), rehearsal)).await?;
+        in_memory(self.fetch(|| rows.clone(), prefetch)).await?;
         self.commit(shard, |answer| ShardRequest::Expire { upto, rows, answer })
             .await
             .map(drop)
@@ -883,41 +883,41 @@ impl Shards {
         &self.inner.readers
     }
 
-    /// Brings the rows of a shard's store that `rehearsal` reads into memory ([`Readers::fetch`]).
+    /// Brings the rows of a shard's store that `prefetch` reads into memory ([`Readers::fetch`]).
     /// `request` is called only if that may be needed.
     pub fn fetch<R: Send + 'static>(
         &self,
         request: impl FnOnce() -> R,
-        rehearsal: fn(&R, &StoreSnapshot<'_>),
+        prefetch: fn(&R, &StoreSnapshot<'_>),
     ) -> Fetch {
         self.readers().fetch(self.store(), || {
             let request = request();
-            move |snapshot: &StoreSnapshot<'_>| rehearsal(&request, snapshot)
+            move |snapshot: &StoreSnapshot<'_>| prefetch(&request, snapshot)
         })
     }
 
     fn fetch_writes(&self, writes: &Arc<Vec<ItemWrite>>) -> Fetch {
-        let rehearsal = |writes: &Arc<Vec<ItemWrite>>, snapshot: &StoreSnapshot<'_>| {
-            rehearse_writes(
+        let prefetch = |writes: &Arc<Vec<ItemWrite>>, snapshot: &StoreSnapshot<'_>| {
+            prefetch_writes(
                 snapshot,
                 writes
                     .iter()
                     .map(|write| (&write.partition, &write.sort_key)),
             );
         };
-        self.fetch(|| Arc::clone(writes), rehearsal)
+        self.fetch(|| Arc::clone(writes), prefetch)
     }
 
     fn fetch_states(&self, states: &States) -> Fetch {
-        let rehearsal = |items: &Vec<ItemState>, snapshot: &StoreSnapshot<'_>| {
-            rehearse_writes(
+        let prefetch = |items: &Vec<ItemState>, snapshot: &StoreSnapshot<'_>| {
+            prefetch_writes(
                 snapshot,
                 items
                     .iter()
                     .map(|state| (&state.partition, &state.sort_key)),
             );
         };
-        self.fetch(|| states.items.clone(), rehearsal)
+        self.fetch(|| states.items.clone(), prefetch)
     }
 }
 

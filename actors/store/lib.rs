@@ -374,9 +374,9 @@ pub trait Store: Send + Sync + 'static {
     fn end_epoch(&self);
 }
 
-/// Reads the rows that staging and committing a write of these items reads. A rehearsal for
+/// Reads the rows that staging and committing a write of these items reads. A prefetch for
 /// [`readers`].
-pub fn rehearse_writes<'w>(
+pub fn prefetch_writes<'w>(
     snapshot: &StoreSnapshot<'_>,
     items: impl Iterator<Item = (&'w Partition, &'w SortKey)>,
 ) {

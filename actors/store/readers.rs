@@ -1,7 +1,7 @@
 //! A bounded pool of threads that wait for the disk, so that no thread that serves others has to.
 //!
 //! Rows are borrowed from a memory map, and a page that is not in memory stops the thread that
-//! touches it. So a caller first passes a rehearsal of its read to [`Readers::fetch`]. That runs it
+//! touches it. So a caller first passes a prefetch of its read to [`Readers::fetch`]. That runs it
 //! on a [probe](Store::probe), and once more on the pool if a page was absent. The real read then
 //! finds its pages in memory.
 //!
@@ -96,19 +96,19 @@ impl Readers {
         }))
     }
 
-    /// Brings the rows that a rehearsal reads into memory. `rehearsal` is called only if the store
+    /// Brings the rows that a prefetch reads into memory. `prefetch` is called only if the store
     /// may lack pages. The function that it returns should go on after an error, so that the disk
     /// gets all of its requests at once.
     pub fn fetch<R: Fn(&StoreSnapshot<'_>) + Send + 'static>(
         &self,
         store: &Arc<dyn Store>,
-        rehearsal: impl FnOnce() -> R,
+        prefetch: impl FnOnce() -> R,
     ) -> Fetch {
         let has_missed = AtomicBool::new(false);
         let Some(probe) = store.probe(&has_missed) else {
             return Fetch(None);
         };
-        let read = rehearsal();
+        let read = prefetch();
         let owner = current_account();
 
         // A probe that misses starts a read of the disk, which would overtake the queues of other
