@@ -4,7 +4,7 @@ use super::correction;
 use super::header::{HEADER_BYTES, JournalHeader};
 use super::record::{RecordBuilder, padded_bytes};
 use super::recovery::{self, IntactRecord, JournalGap};
-use super::{JournalFile, RecordStamp};
+use super::{JournalFile, Lsn};
 use crate::error::DAMAGE_ADVICE;
 use crate::{CommitError, StoreError};
 use std::io;
@@ -16,7 +16,7 @@ pub(crate) struct Journal<F> {
     file: Arc<F>,
     environment: u64,
     /// The newest record.
-    last: RecordStamp,
+    last: Lsn,
     /// The last sequence that is known to be synced.
     durable: u64,
     ring: Ring,
@@ -35,7 +35,7 @@ pub(crate) enum ReplayError {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReplayStart {
     /// The record up to which the tree holds everything.
-    pub(crate) applied: RecordStamp,
+    pub(crate) applied: Lsn,
     /// The last sequence of which the tree may hold some rows.
     pub(crate) written: u64,
     /// How often the environment has been opened.
@@ -89,7 +89,7 @@ impl<F: JournalFile> Journal<F> {
             (Some(first), Some(last)) => Ring::holding(capacity, first.offset, last.end()),
             (None, _) | (_, None) => Ring::empty(capacity, HEADER_BYTES),
         };
-        let last = RecordStamp { opening, sequence };
+        let last = Lsn { opening, sequence };
         Ok(Journal {
             file: Arc::new(file),
             environment,
@@ -114,10 +114,7 @@ impl<F: JournalFile> Journal<F> {
     ///
     /// # Errors
     /// The I/O error. The record does not count, and the next one overwrites it.
-    pub(crate) fn append(
-        &mut self,
-        record: RecordBuilder,
-    ) -> io::Result<Option<(Vec<u8>, RecordStamp)>> {
+    pub(crate) fn append(&mut self, record: RecordBuilder) -> io::Result<Option<(Vec<u8>, Lsn)>> {
         let Some((offset, head)) = self.ring.place(record.padded_bytes() as u64) else {
             return Ok(None);
         };
@@ -130,8 +127,8 @@ impl<F: JournalFile> Journal<F> {
     }
 
     /// The stamp of the next record.
-    pub(crate) fn next(&self) -> RecordStamp {
-        RecordStamp {
+    pub(crate) fn next(&self) -> Lsn {
+        Lsn {
             sequence: self.last.sequence + 1,
             ..self.last
         }
@@ -144,13 +141,13 @@ impl<F: JournalFile> Journal<F> {
     }
 
     /// The newest record.
-    pub(crate) fn last(&self) -> RecordStamp {
+    pub(crate) fn last(&self) -> Lsn {
         self.last
     }
 
     /// The newest record that was synced.
-    pub(crate) fn last_durable(&self) -> RecordStamp {
-        RecordStamp {
+    pub(crate) fn last_durable(&self) -> Lsn {
+        Lsn {
             sequence: self.durable,
             ..self.last
         }

@@ -39,9 +39,9 @@ use std::io;
 /// The unit that a disk writes atomically. Records start at multiples of it.
 pub const SECTOR_BYTES: usize = 512;
 
-/// Identifies a record by its opening and sequence.
+/// A log sequence number. It identifies a record by its opening and sequence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct RecordStamp {
+pub struct Lsn {
     /// Counts the openings of the environment from 1.
     pub opening: u64,
     /// Counts the groups of the environment from 1: its commit sequence.

@@ -15,7 +15,7 @@
 //!
 //! Integers are big-endian. Opening, sequence and durable are explained at the top of `journal`.
 
-use super::{RecordStamp, SECTOR_BYTES};
+use super::{Lsn, SECTOR_BYTES};
 use crate::rows::{Keyspace, RowChange};
 use std::ops::Range;
 use troupe_base::format::FormatVersion;
@@ -36,7 +36,7 @@ const REMOVED: u32 = u32::MAX;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RecordHead {
     pub(crate) environment: u64,
-    pub(crate) stamp: RecordStamp,
+    pub(crate) stamp: Lsn,
     /// The last sequence that was known to be synced when the record was written.
     pub(crate) durable: u64,
     pub(crate) rows_bytes: u32,
@@ -52,7 +52,7 @@ impl RecordHead {
         }
         Some(RecordHead {
             environment: u64_at(head, 16),
-            stamp: RecordStamp {
+            stamp: Lsn {
                 opening: u64_at(head, 24),
                 sequence: u64_at(head, 32),
             },
@@ -130,7 +130,7 @@ impl RecordBuilder {
     }
 
     /// The whole record, padding included.
-    pub(crate) fn finish(mut self, environment: u64, stamp: RecordStamp, durable: u64) -> Vec<u8> {
+    pub(crate) fn finish(mut self, environment: u64, stamp: Lsn, durable: u64) -> Vec<u8> {
         let rows_bytes = (self.0.len() - HEAD_BYTES) as u32;
         self.0[LENGTH].copy_from_slice(&rows_bytes.to_be_bytes());
         let fields = [environment, stamp.opening, stamp.sequence, durable];
@@ -204,7 +204,7 @@ mod tests {
         rows.iter().for_each(|row| builder.push(&change(row)));
         builder.finish(
             0x0102,
-            RecordStamp {
+            Lsn {
                 opening: 3,
                 sequence: 300,
             },
@@ -248,7 +248,7 @@ mod tests {
         fn a_record_is_read_as_it_was_written(rows in rows()) {
             let bytes = record(&rows);
             let head = RecordHead::decode(&bytes).unwrap();
-            prop_assert_eq!(head.stamp, RecordStamp { opening: 3, sequence: 300 });
+            prop_assert_eq!(head.stamp, Lsn { opening: 3, sequence: 300 });
             prop_assert_eq!((head.environment, head.durable), (0x0102, 299));
             prop_assert_eq!(padded_bytes(head.rows_bytes as usize), bytes.len());
             let record = &bytes[..head.bytes()];

@@ -3,7 +3,7 @@
 
 use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::ReplayStart;
-use crate::journal::{JournalError, JournalHeader, RecordStamp};
+use crate::journal::{JournalError, JournalHeader, Lsn};
 use crate::keys::environment::{self, APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY, SUMS_KEY};
 use crate::keys::shards;
 use crate::rows::{Keyspace, RowChange, RowView};
@@ -37,7 +37,7 @@ pub(super) fn read<T: Tree>(tree: &T, header: JournalHeader) -> Result<ReplaySta
     let [opening, sequence, written] = numbers(&view, APPLIED_KEY)?.unwrap_or_default();
     let [openings] = numbers(&view, OPENING_KEY)?.unwrap_or_default();
     Ok(ReplayStart {
-        applied: RecordStamp { opening, sequence },
+        applied: Lsn { opening, sequence },
         written,
         openings,
     })
@@ -65,7 +65,7 @@ pub(super) fn write_format(tree: &impl Tree, version: FormatVersion) -> Result<(
 
 /// Encodes the `applied` row: the last record that the tree holds completely, and the last of which
 /// it may hold some rows.
-pub(super) fn encode_applied(applied: RecordStamp, written: u64) -> Vec<u8> {
+pub(super) fn encode_applied(applied: Lsn, written: u64) -> Vec<u8> {
     environment::encode_u64s([applied.opening, applied.sequence, written])
 }
 

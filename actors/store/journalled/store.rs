@@ -6,7 +6,7 @@ use crate::group::Group;
 use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::Journal;
 use crate::journal::record::{self, HEAD_BYTES, RecordBuilder, row_bytes};
-use crate::journal::{JournalError, JournalFile, JournalHeader, RecordStamp};
+use crate::journal::{JournalError, JournalFile, JournalHeader, Lsn};
 use crate::keys::summary::{CHANGE_KEY, encode_change};
 use crate::keys::{buckets, environment, items};
 use crate::memtable::{Memtable, ordered_key};
@@ -72,7 +72,7 @@ struct WriteState<F> {
     journal: Journal<F>,
     active: Memtable,
     /// The record up to which the tree holds everything.
-    applied: RecordStamp,
+    applied: Lsn,
     /// When the oldest row of the active memtable was inserted.
     active_since: Option<Instant>,
     /// Whether a writer waits for journal space.
@@ -94,9 +94,9 @@ struct WriteState<F> {
 #[derive(Clone, Copy, Debug)]
 struct WriteProgress {
     environment: u64,
-    last: RecordStamp,
-    last_durable: RecordStamp,
-    applied: RecordStamp,
+    last: Lsn,
+    last_durable: Lsn,
+    applied: Lsn,
     journal_bytes: u64,
     journal_bytes_max: u64,
     active_since: Option<Instant>,
@@ -108,7 +108,7 @@ struct WriteProgress {
 struct Checkpoint {
     table: Arc<Memtable>,
     /// The last record whose rows are in the memtable.
-    last: RecordStamp,
+    last: Lsn,
     /// The end of that record in the journal.
     head: u64,
     /// The last row written to the tree, as keyspace and key.
@@ -224,7 +224,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
     /// The newest group that may have been acknowledged. A group whose sync failed is excluded: a
     /// peer that learned of it would conclude after the next start that this node lost data.
-    pub fn last_commit(&self) -> RecordStamp {
+    pub fn last_commit(&self) -> Lsn {
         match self.durability {
             Durability::Commit => self.progress().last_durable,
             Durability::Relaxed => self.progress().last,

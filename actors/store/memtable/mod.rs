@@ -211,7 +211,7 @@ pub(crate) fn ordered_key(keyspace: Keyspace, key: &[u8]) -> Vec<u8> {
 mod tests {
     use super::index::INLINE_BYTES;
     use super::*;
-    use crate::journal::RecordStamp;
+    use crate::journal::Lsn;
     use crate::journal::record::RecordBuilder;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
@@ -256,7 +256,7 @@ mod tests {
                 value: value.as_deref(),
             });
         }
-        let mut record = builder.finish(1, RecordStamp::default(), 0);
+        let mut record = builder.finish(1, Lsn::default(), 0);
         record.truncate(record::RecordHead::decode(&record).unwrap().bytes());
         record.into()
     }

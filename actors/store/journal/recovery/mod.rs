@@ -8,7 +8,7 @@
 use super::correction;
 use super::header::HEADER_BYTES;
 use super::record::{self, RecordHead};
-use super::{JournalFile, RecordStamp, SECTOR_BYTES};
+use super::{JournalFile, Lsn, SECTOR_BYTES};
 use std::io;
 
 /// The size of each read during the scan.
@@ -105,7 +105,7 @@ pub(crate) fn scan<F: JournalFile>(
 /// [`JournalGap`] if durable records are missing.
 pub(crate) fn follow(
     mut found: Vec<IntactRecord>,
-    applied: RecordStamp,
+    applied: Lsn,
     written: u64,
 ) -> Result<Vec<IntactRecord>, JournalGap> {
     // Of two records with the same sequence, the one from the later opening counts.

@@ -90,7 +90,7 @@ fn replay(disk: &Disk, known: ReplayStart) -> Result<(Journal<Disk>, Vec<u64>), 
     Ok((journal, replayed))
 }
 
-fn known(applied: RecordStamp, openings: u64) -> ReplayStart {
+fn known(applied: Lsn, openings: u64) -> ReplayStart {
     ReplayStart {
         applied,
         written: applied.sequence,
@@ -99,7 +99,7 @@ fn known(applied: RecordStamp, openings: u64) -> ReplayStart {
 }
 
 /// Appends a record whose row holds `content`, over this many sectors.
-fn append(journal: &mut Journal<Disk>, content: u64, sectors: usize) -> Option<RecordStamp> {
+fn append(journal: &mut Journal<Disk>, content: u64, sectors: usize) -> Option<Lsn> {
     let mut value = content.to_be_bytes().to_vec();
     value.resize(8 + (sectors - 1) * SECTOR_BYTES, content as u8);
     let mut builder = RecordBuilder::with_capacity(value.len());
@@ -116,14 +116,14 @@ fn sync(journal: &mut Journal<Disk>) {
     journal.synced(journal.last().sequence);
 }
 
-fn stamp(opening: u64, sequence: u64) -> RecordStamp {
-    RecordStamp { opening, sequence }
+fn stamp(opening: u64, sequence: u64) -> Lsn {
+    Lsn { opening, sequence }
 }
 
 /// A journal with records 1 to `count`, each two sectors long and synced.
 fn filled(count: u64) -> Disk {
     let disk = Disk::new();
-    let (mut journal, _) = replay(&disk, known(RecordStamp::default(), 0)).unwrap();
+    let (mut journal, _) = replay(&disk, known(Lsn::default(), 0)).unwrap();
     for content in 1..=count {
         append(&mut journal, content, 2).unwrap();
         sync(&mut journal);
@@ -138,9 +138,7 @@ fn offset_of(record: u64) -> u64 {
 #[test]
 fn a_journal_that_was_never_written_to_is_empty() {
     assert_eq!(
-        replay(&Disk::new(), known(RecordStamp::default(), 0))
-            .unwrap()
-            .1,
+        replay(&Disk::new(), known(Lsn::default(), 0)).unwrap().1,
         []
     );
 }
@@ -156,12 +154,9 @@ fn applied_records_are_not_replayed() {
 fn any_one_flipped_bit_of_a_record_is_corrected() {
     let records = |disk: Disk| {
         let mut records = Vec::new();
-        Journal::replay(
-            disk,
-            HEADER,
-            known(RecordStamp::default(), 1),
-            |bytes, _| records.push(bytes),
-        )
+        Journal::replay(disk, HEADER, known(Lsn::default(), 1), |bytes, _| {
+            records.push(bytes)
+        })
         .unwrap();
         records
     };
@@ -182,10 +177,7 @@ fn damage_that_the_first_checksum_takes_for_one_bit_is_not_corrected() {
         disk.flip(offset_of(2) + at, bits);
     }
     disk.flip(offset_of(2) + 200, 1);
-    assert_eq!(
-        replay(&disk, known(RecordStamp::default(), 1)).unwrap().1,
-        [1]
-    );
+    assert_eq!(replay(&disk, known(Lsn::default(), 1)).unwrap().1, [1]);
 }
 
 #[test]
@@ -193,7 +185,7 @@ fn a_damaged_last_record_is_the_end() {
     for byte in [0, 30, 60, SECTOR_BYTES as u64 + 3] {
         let disk = filled(5);
         disk.damage(offset_of(5) + byte);
-        let (journal, replayed) = replay(&disk, known(RecordStamp::default(), 1)).unwrap();
+        let (journal, replayed) = replay(&disk, known(Lsn::default(), 1)).unwrap();
         assert_eq!((replayed, journal.next()), (vec![1, 2, 3, 4], stamp(2, 5)));
     }
 }
@@ -203,7 +195,7 @@ fn a_damaged_record_followed_by_others_is_refused_with_its_offset() {
     for damaged in [1, 3, 4] {
         let disk = filled(5);
         disk.damage(offset_of(damaged) + 60);
-        let error = replay(&disk, known(RecordStamp::default(), 1)).unwrap_err();
+        let error = replay(&disk, known(Lsn::default(), 1)).unwrap_err();
         let ReplayError::Gap(JournalGap::Damaged {
             missing,
             expected_at,
@@ -227,7 +219,7 @@ fn a_damaged_record_followed_by_others_is_refused_with_its_offset() {
 #[test]
 fn records_that_were_not_durable_may_follow_a_missing_one() {
     let disk = filled(2);
-    let (mut journal, _) = replay(&disk, known(RecordStamp::default(), 1)).unwrap();
+    let (mut journal, _) = replay(&disk, known(Lsn::default(), 1)).unwrap();
     (3..=5).for_each(|content| _ = append(&mut journal, content, 2).unwrap());
     // The sectors of record 3 are lost, those of 4 and 5 are not.
     let mut sector = 0;
@@ -235,12 +227,12 @@ fn records_that_were_not_durable_may_follow_a_missing_one() {
         sector += 1;
         sector > 2
     });
-    let (mut journal, replayed) = replay(&disk, known(RecordStamp::default(), 2)).unwrap();
+    let (mut journal, replayed) = replay(&disk, known(Lsn::default(), 2)).unwrap();
     assert_eq!(replayed, [1, 2]);
     // The next one takes the place of record 3. What is left of 4 and 5 does not follow it.
     append(&mut journal, 33, 2).unwrap();
     sync(&mut journal);
-    let (_, replayed) = replay(&disk, known(RecordStamp::default(), 3)).unwrap();
+    let (_, replayed) = replay(&disk, known(Lsn::default(), 3)).unwrap();
     assert_eq!(replayed, [1, 2, 33]);
     let (_, replayed) = replay(&disk, known(stamp(3, 3), 4)).unwrap();
     assert_eq!(replayed, []);
@@ -323,12 +315,12 @@ proptest! {
     #[test]
     fn every_synced_record_survives_any_crash(steps in prop::collection::vec(step(), 1..60)) {
         let mut disk = Disk::new();
-        let (mut journal, _) = replay(&disk, known(RecordStamp::default(), 0)).unwrap();
+        let (mut journal, _) = replay(&disk, known(Lsn::default(), 0)).unwrap();
         let mut openings = 1;
         let mut contents = 0;
         // For each record that the tree lacks: its stamp, its content, and the head after it.
-        let mut live: Vec<(RecordStamp, u64, u64)> = Vec::new();
-        let mut applied = RecordStamp::default();
+        let mut live: Vec<(Lsn, u64, u64)> = Vec::new();
+        let mut applied = Lsn::default();
         let mut synced = 0;
         for step in steps {
             match step {
