@@ -4,7 +4,7 @@
 use super::cors::{CorsError, CorsRule};
 use super::entities::{LimitChanges, Limits, Quotas};
 use super::limits::TOKEN_CREATORS_MAX;
-use super::merge::Stamp;
+use super::merge::Timestamp;
 use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use super::snapshot::Permissions;
 use crate::layout::{AssignmentError, ParameterChanges, RoleError, StagedRole};
@@ -33,7 +33,7 @@ pub enum Command {
         id: BucketId,
         /// The stamp of the close that preceded the caller's check. If the bucket was reopened
         /// since, it is not deleted.
-        closed: Option<Stamp>,
+        closed: Option<Timestamp>,
     },
     /// Brings back a bucket within a day of its deletion, with its permissions, quotas, CORS rules
     /// and aliases.
@@ -53,7 +53,7 @@ pub enum Command {
     ReopenBucket {
         id: BucketId,
         /// The stamp of the close to undo. If the bucket was closed again since, it stays closed.
-        closed: Stamp,
+        closed: Timestamp,
     },
     /// Creates a bucket and a key, and grants the key all permissions on the bucket. Each of the
     /// three happens once per cluster, so later changes and deletions by operators are kept.

@@ -3,7 +3,7 @@
 //! They are encoded with postcard, fields in declaration order.
 
 use super::cors::CorsRule;
-use super::merge::{Latest, Merge, Stamp};
+use super::merge::{Latest, Merge, Timestamp};
 use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use troupe_base::limits::TOKEN_KEYS_MAX;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterSecret {
     /// When and where it was generated.
-    pub drawn: Stamp,
+    pub drawn: Timestamp,
     /// The key that seals causality tokens and seen markers.
     pub token_key: [u8; 32],
 }

@@ -62,7 +62,7 @@ pub use entities::{
     ItemPermission, KeyState, LimitChanges, Limits, PermissionState, Quotas, Secrets,
 };
 pub use event::{Effect, Event, RequestId};
-pub use merge::{Latest, Lifetime, Merge, Stamp};
+pub use merge::{Latest, Lifetime, Merge, Timestamp};
 pub use message::{BucketsAsOf, ControlMessage, Envelope};
 pub use names::{AdminTokenId, Alias, FreeText, KeyId, NameError, SecretKey};
 pub use new_cluster::{NewCluster, NewClusterError};

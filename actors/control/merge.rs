@@ -13,16 +13,16 @@ pub trait Merge {
 
 /// When and where a register was last set. The newer stamp wins, and the node id breaks ties.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct Timestamp {
     /// Wall clock of the node that set it, moved past every stamp that it had seen.
     pub time_ms: u64,
     /// The node that set it.
     pub node: NodeId,
 }
 
-impl Stamp {
+impl Timestamp {
     /// A stamp below all others. No node has this id and no clock this time.
-    pub const ZERO: Stamp = Stamp {
+    pub const ZERO: Timestamp = Timestamp {
         time_ms: 0,
         node: NodeId([0; 32]),
     };
@@ -38,20 +38,20 @@ impl Stamp {
 /// A last-writer-wins register.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Latest<T> {
-    stamp: Stamp,
+    stamp: Timestamp,
     value: T,
 }
 
 impl<T: Clone + Ord> Latest<T> {
     /// `value`, set at `stamp`.
-    pub fn new(stamp: Stamp, value: T) -> Latest<T> {
+    pub fn new(stamp: Timestamp, value: T) -> Latest<T> {
         Latest { stamp, value }
     }
 
     /// A default value that is older than every value that is set.
     pub fn unset(value: T) -> Latest<T> {
         Latest {
-            stamp: Stamp::ZERO,
+            stamp: Timestamp::ZERO,
             value,
         }
     }
@@ -62,19 +62,19 @@ impl<T: Clone + Ord> Latest<T> {
     }
 
     /// When it was set.
-    pub fn stamp(&self) -> Stamp {
+    pub fn stamp(&self) -> Timestamp {
         self.stamp
     }
 
     /// A register that overwrites `before` with `value`. Its stamp is above that of `before`, even
     /// if `stamp` is not. An unchanged value is stamped again, because another node may have set a
     /// different one meanwhile.
-    pub fn after(before: Option<&Latest<T>>, stamp: Stamp, value: T) -> Latest<T> {
+    pub fn after(before: Option<&Latest<T>>, stamp: Timestamp, value: T) -> Latest<T> {
         // This never saturates: no stamp near the end of 64 bits is created or accepted
         // (`stamps.rs`).
         let above_ms = before.map_or(0, |before| before.stamp.time_ms.saturating_add(1));
         Latest {
-            stamp: Stamp {
+            stamp: Timestamp {
                 time_ms: stamp.time_ms.max(above_ms),
                 ..stamp
             },
@@ -83,7 +83,7 @@ impl<T: Clone + Ord> Latest<T> {
     }
 
     /// Sets `value` at `stamp`.
-    pub fn set(&mut self, stamp: Stamp, value: T) {
+    pub fn set(&mut self, stamp: Timestamp, value: T) {
         *self = Latest::after(Some(self), stamp, value);
     }
 }

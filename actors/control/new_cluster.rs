@@ -4,7 +4,7 @@
 use super::actor::{StartError, write_rows};
 use super::clock_corrections::revocation_time;
 use super::decree::Acceptor;
-use super::merge::{Merge, Stamp};
+use super::merge::{Merge, Timestamp};
 use super::rows::{DecreePosition, Row, acceptor_row, is_local, position_row, read_position};
 use super::state::ControlState;
 use crate::layout::{
@@ -68,7 +68,7 @@ impl NewCluster {
             .filter(|other| *other != old)
             .collect();
 
-        let stamp = Stamp {
+        let stamp = Timestamp {
             time_ms: now.estimate.0,
             node,
         };
@@ -126,7 +126,7 @@ fn alone(
     node: NodeId,
     role: NodeRole,
     number: u64,
-    stamp: Stamp,
+    stamp: Timestamp,
 ) -> Result<LayoutVersion, AssignmentError> {
     let mut version = LayoutVersion::empty().next(
         [(&node, &StagedRole::Assign(role))],

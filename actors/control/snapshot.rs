@@ -6,7 +6,7 @@
 use super::clock_corrections::{ClockCorrections, RevocationDate};
 use super::cors::CorsRule;
 use super::entities::{BucketNames, ClusterFormat, Imported, Limits, Quotas};
-use super::merge::{Lifetime, Stamp};
+use super::merge::{Lifetime, Timestamp};
 use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use super::state::ControlState;
 use crate::layout::{Layout, LayoutVersion, ParameterChanges, StagedRole};
@@ -64,7 +64,7 @@ pub struct Bucket {
     pub cors_rules: Vec<CorsRule>,
     pub quotas: Quotas,
     /// When it was closed to writes in preparation for deletion, if it is closed.
-    pub closed: Option<Stamp>,
+    pub closed: Option<Timestamp>,
 }
 
 impl Bucket {

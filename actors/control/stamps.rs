@@ -11,7 +11,7 @@
 //!    node.
 
 use super::decree::Decree;
-use super::merge::Stamp;
+use super::merge::Timestamp;
 use super::state::ControlState;
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
@@ -80,13 +80,13 @@ impl HybridClock {
 
     /// A stamp above those seen so far, as long as that is near the cluster time. A register that
     /// is further ahead is still overwritten: see [`Latest::after`](super::Latest::after).
-    pub(super) fn next_stamp(&mut self, state: &ControlState) -> Stamp {
+    pub(super) fn next_stamp(&mut self, state: &ControlState) -> Timestamp {
         let time_ms = self.time_ms(state);
         self.clock_ms = self
             .clock_ms
             .saturating_add(1)
             .clamp(time_ms, time_ms + CLOCK_PULL_MAX_MS);
-        Stamp {
+        Timestamp {
             time_ms: self.clock_ms,
             node: self.node,
         }

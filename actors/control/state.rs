@@ -4,7 +4,7 @@ use super::entities::{
     PermissionState, Quotas, Secrets,
 };
 use super::layout::LayoutVersion;
-use super::merge::{Latest, Lifetime, Merge, Stamp};
+use super::merge::{Latest, Lifetime, Merge, Timestamp};
 use super::names::{AdminTokenId, Alias, KeyId};
 use super::signature::LayoutSignature;
 use crate::layout::{
@@ -239,7 +239,7 @@ impl ControlState {
     }
 
     /// The stamps of all registers.
-    pub(super) fn stamps(&self) -> impl Iterator<Item = Stamp> {
+    pub(super) fn stamps(&self) -> impl Iterator<Item = Timestamp> {
         let secret = self.secrets.iter().map(|secret| secret.drawn);
         let buckets = self.buckets.values().filter_map(Lifetime::live);
         let buckets = buckets.map(|bucket| bucket.cors_rules.stamp());

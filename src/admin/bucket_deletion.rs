@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use troupe_audit::Initiator;
 use troupe_base::ids::BucketId;
 use troupe_base::job;
-use troupe_control::{Command, Control, ControlError, Stamp};
+use troupe_control::{Command, Control, ControlError, Timestamp};
 
 /// How often a node checks for closed buckets.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -56,7 +56,7 @@ pub(super) async fn finish_deletion(
 
 /// Finishes the deletions that other nodes abandoned. Runs forever.
 pub async fn finish_abandoned_deletions(control: Control, data: Arc<dyn StoredData>) {
-    let mut closed: BTreeMap<(BucketId, Stamp), Instant> = BTreeMap::new();
+    let mut closed: BTreeMap<(BucketId, Timestamp), Instant> = BTreeMap::new();
     job::every(CHECK_INTERVAL, async move || {
         let now = Instant::now();
         let snapshot = control.snapshot();

@@ -1,6 +1,6 @@
 use crate::command::ControlError;
 use crate::entities::{ItemPermission, KeyState, Limits, PermissionState};
-use crate::merge::{Latest, Lifetime, Stamp};
+use crate::merge::{Latest, Lifetime, Timestamp};
 use crate::names::{FreeText, KeyId, SecretKey};
 use crate::snapshot::{Permissions, Prefixes};
 use crate::state::ControlState;
@@ -8,7 +8,7 @@ use troupe_base::ids::{BucketId, PartitionKey};
 
 pub(super) fn create(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: KeyId,
     secret: SecretKey,
     name: FreeText,
@@ -32,7 +32,7 @@ pub(super) fn create(
 
 pub(super) fn update(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: KeyId,
     name: Option<FreeText>,
     expires_ms: Option<Option<u64>>,
@@ -60,7 +60,7 @@ pub(super) fn update(
 /// Adds the key's new limits to `delta`, if they change.
 pub(super) fn with_limits(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: KeyId,
     limits: Limits,
     mut delta: ControlState,
@@ -76,7 +76,7 @@ pub(super) fn with_limits(
 /// Deletes a key and its local aliases, so that they no longer count as names of a bucket.
 pub(super) fn delete(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: KeyId,
 ) -> Result<ControlState, ControlError> {
     state.live_key(id)?;
@@ -94,7 +94,7 @@ pub(super) fn delete(
 
 pub(super) fn change_permissions(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     who: (KeyId, BucketId),
     change: Permissions,
     allowed: bool,
@@ -107,7 +107,7 @@ pub(super) fn change_permissions(
 /// Like [`change_permissions`], without checking that the key and the bucket exist.
 pub(super) fn set_permissions(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     who: (KeyId, BucketId),
     change: Permissions,
     allowed: bool,
@@ -124,7 +124,7 @@ pub(super) fn set_permissions(
 
 pub(super) fn allow_within(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     who: (KeyId, BucketId),
     change: Permissions,
     prefix: Option<&PartitionKey>,
@@ -143,7 +143,7 @@ pub(super) fn allow_within(
 /// they were.
 fn set_registers(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     who: (KeyId, BucketId),
     change: Permissions,
     allowed: bool,

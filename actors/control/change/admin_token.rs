@@ -1,14 +1,14 @@
 use crate::command::{Command, ControlError};
 use crate::entities::AdminTokenState;
 use crate::limits::TOKEN_CREATORS_MAX;
-use crate::merge::{Latest, Lifetime, Stamp};
+use crate::merge::{Latest, Lifetime, Timestamp};
 use crate::names::{AdminTokenId, FreeText};
 use crate::state::ControlState;
 use troupe_base::limits::{ADMIN_SCOPE_MAX, CONTROL_TEXT_BYTES_MAX};
 
 pub(super) fn create(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: AdminTokenId,
     secret_sha256: [u8; 32],
     name: FreeText,
@@ -35,7 +35,7 @@ pub(super) fn create(
 
 pub(super) fn update(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: AdminTokenId,
     name: Option<FreeText>,
     expires_ms: Option<Option<u64>>,
@@ -105,7 +105,7 @@ pub(super) fn with_creator(
 /// The token, if it may call `endpoint` at the time of `stamp`.
 pub(super) fn authorise<'s>(
     state: &'s ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: AdminTokenId,
     endpoint: &str,
 ) -> Result<&'s AdminTokenState, ControlError> {

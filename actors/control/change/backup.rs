@@ -1,14 +1,14 @@
 //! Which nodes are configured for the continuous backup. The set outlasts its last member, so that
 //! a cluster can tell a backup that has stopped from one that it never had.
 
-use crate::merge::{Latest, Stamp};
+use crate::merge::{Latest, Timestamp};
 use crate::state::ControlState;
 use std::collections::BTreeSet;
 use troupe_base::ids::NodeId;
 
 pub(super) fn set_node(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     node: NodeId,
     has_repository: bool,
 ) -> ControlState {
@@ -21,11 +21,15 @@ pub(super) fn set_node(
     replace(state, stamp, nodes)
 }
 
-pub(super) fn retire(state: &ControlState, stamp: Stamp) -> ControlState {
+pub(super) fn retire(state: &ControlState, stamp: Timestamp) -> ControlState {
     replace(state, stamp, None)
 }
 
-fn replace(state: &ControlState, stamp: Stamp, nodes: Option<BTreeSet<NodeId>>) -> ControlState {
+fn replace(
+    state: &ControlState,
+    stamp: Timestamp,
+    nodes: Option<BTreeSet<NodeId>>,
+) -> ControlState {
     let is_changed = state.backup_nodes() != nodes.as_ref();
     ControlState {
         backup_nodes: is_changed.then(|| Latest::after(state.backup_nodes.as_ref(), stamp, nodes)),

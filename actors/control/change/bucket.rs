@@ -2,7 +2,7 @@ use super::access_key;
 use crate::command::ControlError;
 use crate::cors::{CorsRule, check_cors_rules};
 use crate::entities::{BucketNames, BucketState, Closing, Quotas};
-use crate::merge::{Latest, Lifetime, Merge, Stamp};
+use crate::merge::{Latest, Lifetime, Merge, Timestamp};
 use crate::names::{Alias, KeyId};
 use crate::snapshot::{DeletedBucket, Permissions};
 use crate::state::ControlState;
@@ -14,7 +14,7 @@ const FINAL_DELETIONS_MAX: usize = 8;
 
 pub(super) fn create(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
     global_alias: Option<Alias>,
     local_alias: Option<(KeyId, Alias, Permissions)>,
@@ -59,9 +59,9 @@ pub(super) fn create(
 /// Deletes a bucket. Its aliases become free at once, and its permissions are ignored from now on.
 pub(super) fn delete(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
-    closed: Option<Stamp>,
+    closed: Option<Timestamp>,
 ) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
     if closed.is_some_and(|closed| state.closed_at(id) != Some(closed)) {
@@ -102,7 +102,7 @@ pub(super) fn delete(
 
 pub(super) fn undelete(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
     alias: Option<Alias>,
 ) -> Result<ControlState, ControlError> {
@@ -140,7 +140,7 @@ pub(super) fn undelete(
 /// longer finish.
 pub(super) fn close(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
 ) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
@@ -149,9 +149,9 @@ pub(super) fn close(
 
 pub(super) fn reopen(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
-    closed: Stamp,
+    closed: Timestamp,
 ) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
     match state.closed_at(id) {
@@ -160,7 +160,12 @@ pub(super) fn reopen(
     }
 }
 
-fn set_closing(state: &ControlState, stamp: Stamp, id: BucketId, closing: Closing) -> ControlState {
+fn set_closing(
+    state: &ControlState,
+    stamp: Timestamp,
+    id: BucketId,
+    closing: Closing,
+) -> ControlState {
     let mut delta = ControlState::default();
     delta
         .closing
@@ -170,7 +175,7 @@ fn set_closing(state: &ControlState, stamp: Stamp, id: BucketId, closing: Closin
 
 pub(super) fn set_quotas(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
     quotas: Quotas,
 ) -> Result<ControlState, ControlError> {
@@ -184,7 +189,7 @@ pub(super) fn set_quotas(
 
 pub(super) fn set_cors_rules(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
     rules: Vec<CorsRule>,
 ) -> Result<ControlState, ControlError> {
@@ -201,7 +206,7 @@ pub(super) fn set_cors_rules(
 
 impl ControlState {
     /// When a bucket was closed, if it is.
-    pub(crate) fn closed_at(&self, id: BucketId) -> Option<Stamp> {
+    pub(crate) fn closed_at(&self, id: BucketId) -> Option<Timestamp> {
         self.closing
             .get(&id)
             .filter(|closing| *closing.get() == Closing::Closed)
@@ -237,7 +242,7 @@ impl ControlState {
 
 pub(super) fn add_global(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
     alias: Alias,
 ) -> Result<ControlState, ControlError> {
@@ -248,7 +253,7 @@ pub(super) fn add_global(
 /// Adds a global alias without checking that the bucket exists, as it may be new.
 fn link_global(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
     alias: Alias,
 ) -> Result<ControlState, ControlError> {
@@ -267,7 +272,7 @@ fn link_global(
 
 pub(super) fn remove_global(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
     alias: Alias,
 ) -> Result<ControlState, ControlError> {
@@ -286,7 +291,7 @@ pub(super) fn remove_global(
 
 pub(super) fn add_local(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
     key: KeyId,
     alias: Alias,
@@ -298,7 +303,7 @@ pub(super) fn add_local(
 /// Adds a local alias without checking that the bucket exists, as it may be new.
 fn link_local(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
     key: KeyId,
     alias: Alias,
@@ -319,7 +324,7 @@ fn link_local(
 
 pub(super) fn remove_local(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: BucketId,
     key: KeyId,
     alias: Alias,
@@ -382,14 +387,14 @@ mod tests {
     fn no_two_buckets_share_the_rows_of_an_index() {
         let mut id = BucketId([1; 32]);
         let mut state = ControlState::default();
-        state.merge_with(&create(&state, Stamp::ZERO, id, None, None).unwrap());
+        state.merge_with(&create(&state, Timestamp::ZERO, id, None, None).unwrap());
         id.0[BUCKET_TAG_BYTES] = 2;
         assert_eq!(
-            create(&state, Stamp::ZERO, id, None, None),
+            create(&state, Timestamp::ZERO, id, None, None),
             Err(ControlError::BucketIdTaken(id))
         );
         id.0[BUCKET_TAG_BYTES - 1] = 2;
-        assert!(create(&state, Stamp::ZERO, id, None, None).is_ok());
+        assert!(create(&state, Timestamp::ZERO, id, None, None).is_ok());
     }
 
     #[test]
@@ -397,9 +402,9 @@ mod tests {
         let old = BucketId([1; 32]);
         let new = BucketId([2; 32]);
         let mut state = ControlState::default();
-        let at = |hours: u64| Stamp {
+        let at = |hours: u64| Timestamp {
             time_ms: hours * 3_600_000,
-            ..Stamp::ZERO
+            ..Timestamp::ZERO
         };
         let name = |text: &str| text.parse::<Alias>().unwrap();
         state.merge_with(&create(&state, at(1), old, Some(name("mail")), None).unwrap());

@@ -4,12 +4,12 @@
 use super::{access_key, bucket};
 use crate::command::{ControlError, ImportChange};
 use crate::entities::Imported;
-use crate::merge::{Latest, Merge, Stamp};
+use crate::merge::{Latest, Merge, Timestamp};
 use crate::state::ControlState;
 
 pub(super) fn import(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     revision: u64,
     changes: Vec<ImportChange>,
 ) -> Result<ControlState, ControlError> {
@@ -63,7 +63,7 @@ fn touched(state: &ControlState, change: &ImportChange) -> Vec<Imported> {
 
 fn delta_of(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     change: ImportChange,
 ) -> Result<ControlState, ControlError> {
     match change {

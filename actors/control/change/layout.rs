@@ -2,7 +2,7 @@ use crate::command::ControlError;
 use crate::layout::{
     LayoutId, LayoutParameters, LayoutVersion, NodeRole, ParameterChanges, Skipped, StagedRole,
 };
-use crate::merge::{Latest, Stamp};
+use crate::merge::{Latest, Timestamp};
 use crate::state::ControlState;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use troupe_base::limits::{CONTROL_TEXT_BYTES_MAX, REPLICATION_FACTOR_MAX};
 
 pub(super) fn stage(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     roles: Vec<(NodeId, StagedRole)>,
     parameters: Option<ParameterChanges>,
 ) -> Result<ControlState, ControlError> {
@@ -86,7 +86,7 @@ fn simplify(
 /// change are inherited from the previous version, or from `first` for the first version.
 pub(super) fn apply(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     first: &LayoutParameters,
     version: u64,
 ) -> Result<ControlState, ControlError> {
@@ -141,7 +141,7 @@ pub(super) fn withdraw(
 /// Withdraws a version without an operator, and records that for one.
 pub(super) fn withdraw_stalled(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     version: u64,
     back_to: u64,
 ) -> Result<ControlState, ControlError> {
@@ -175,7 +175,7 @@ pub(super) fn move_electorate(state: &ControlState, version: u64) -> ControlStat
 /// Stops layout changes from waiting for dead nodes.
 pub(super) fn skip_dead_nodes(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     nodes: &[NodeId],
     version: u64,
     may_miss_data: bool,
@@ -204,7 +204,7 @@ pub(super) fn skip_dead_nodes(
     Ok(delta)
 }
 
-pub(super) fn revert(state: &ControlState, stamp: Stamp) -> ControlState {
+pub(super) fn revert(state: &ControlState, stamp: Timestamp) -> ControlState {
     let mut delta = ControlState::default();
     for node in state.staged_roles.keys() {
         stage_role(state, &mut delta, stamp, *node, StagedRole::Unchanged);
@@ -219,7 +219,7 @@ pub(super) fn revert(state: &ControlState, stamp: Stamp) -> ControlState {
 fn stage_role(
     state: &ControlState,
     delta: &mut ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     node: NodeId,
     change: StagedRole,
 ) {
@@ -240,7 +240,7 @@ fn stage_role(
 fn stage_parameters(
     state: &ControlState,
     delta: &mut ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     change: ParameterChanges,
 ) {
     if state.staged_parameters() != change {

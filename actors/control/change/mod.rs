@@ -11,7 +11,7 @@ mod provision;
 
 use super::clock_corrections::UNDATED;
 use super::command::{Command, ControlError};
-use super::merge::Stamp;
+use super::merge::Timestamp;
 use super::state::ControlState;
 use super::upgrade;
 use crate::layout::LayoutParameters;
@@ -20,7 +20,7 @@ use crate::layout::LayoutParameters;
 /// parameters of a first layout version.
 pub(super) fn delta_of(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     first: &LayoutParameters,
     command: Command,
 ) -> Result<ControlState, ControlError> {

@@ -3,7 +3,7 @@
 
 use super::{access_key, bucket};
 use crate::command::ControlError;
-use crate::merge::{Lifetime, Merge, Stamp};
+use crate::merge::{Lifetime, Merge, Timestamp};
 use crate::names::{Alias, FreeText, KeyId, SecretKey};
 use crate::snapshot::Permissions;
 use crate::state::ControlState;
@@ -11,7 +11,7 @@ use troupe_base::ids::BucketId;
 
 pub(super) fn provision(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     bucket: Option<(Alias, BucketId)>,
     key: Option<(KeyId, SecretKey, FreeText)>,
 ) -> Result<ControlState, ControlError> {
@@ -35,7 +35,7 @@ pub(super) fn provision(
 
 fn provision_bucket(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     name: Alias,
     id: BucketId,
 ) -> Result<ControlState, ControlError> {
@@ -50,7 +50,7 @@ fn provision_bucket(
 
 fn provision_key(
     state: &ControlState,
-    stamp: Stamp,
+    stamp: Timestamp,
     id: KeyId,
     secret: SecretKey,
     text: FreeText,
@@ -73,7 +73,7 @@ fn provision_key(
 }
 
 /// Grants the key all permissions on the bucket, if both exist.
-fn grant(state: &ControlState, stamp: Stamp, key: KeyId, name: &Alias) -> ControlState {
+fn grant(state: &ControlState, stamp: Timestamp, key: KeyId, name: &Alias) -> ControlState {
     let bucket = state
         .global_target(name)
         .filter(|_| state.live_key(key).is_ok());

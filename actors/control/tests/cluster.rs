@@ -260,7 +260,7 @@ impl Cluster {
             change.global_aliases.insert(
                 name,
                 Latest::new(
-                    Stamp {
+                    Timestamp {
                         time_ms: u64::MAX,
                         node: from,
                     },

@@ -26,7 +26,7 @@ fn check(delta: ControlState, key: &str, value: &str) {
     assert_eq!(ControlState::from_rows(&delta.to_rows()), Ok(delta));
 }
 
-const AT: Stamp = Stamp {
+const AT: Timestamp = Timestamp {
     time_ms: 1_000,
     node: NODE,
 };

@@ -15,8 +15,8 @@ use troupe_base::format::FormatVersion;
 use troupe_base::ids::ShardIndex;
 
 /// Like the strategies below, it has few values, so that two states often contain the same entity.
-fn stamp() -> impl Strategy<Value = Stamp> {
-    (0..4_u64, 0..3_u8).prop_map(|(time_ms, node)| Stamp {
+fn stamp() -> impl Strategy<Value = Timestamp> {
+    (0..4_u64, 0..3_u8).prop_map(|(time_ms, node)| Timestamp {
         time_ms,
         node: NodeId([node; 32]),
     })

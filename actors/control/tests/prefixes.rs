@@ -49,7 +49,7 @@ fn deny(permissions: Permissions) -> Command {
 }
 
 fn delta(state: &ControlState, node: u8, command: Command) -> Result<ControlState, ControlError> {
-    let stamp = Stamp {
+    let stamp = Timestamp {
         time_ms: 1,
         node: NodeId([node; 32]),
     };

@@ -142,7 +142,10 @@ fn a_node_with_a_wrong_clock_stamps_by_the_clusters_time() {
 
 /// The name `photos`, set to no bucket.
 fn stamped(time_ms: u64, node: NodeId) -> ControlState {
-    let name = (alias("photos"), Latest::new(Stamp { time_ms, node }, None));
+    let name = (
+        alias("photos"),
+        Latest::new(Timestamp { time_ms, node }, None),
+    );
     ControlState {
         global_aliases: [name].into(),
         ..ControlState::default()
@@ -175,7 +178,7 @@ fn the_highest_stamp_that_is_taken_can_be_overwritten() {
     cluster.rest(5);
     cluster.command(first, create_bucket(BUCKET, "photos"));
     let expected = Latest::new(
-        Stamp {
+        Timestamp {
             time_ms: STAMP_CEILING_MS + BEGIN_MS + 1,
             node: first,
         },

@@ -11,7 +11,7 @@ fn with_modes(versions: &[(&[u8], Consistency)]) -> ControlState {
         Arc::make_mut(version).parameters.consistency = *mode;
     }
     let secret = ClusterSecret {
-        drawn: Stamp {
+        drawn: Timestamp {
             time_ms: 1,
             node: node(1),
         },

@@ -31,7 +31,7 @@ fn role() -> StagedRole {
 
 fn latest<T: Ord + Clone>(time_ms: u64, value: T) -> Latest<T> {
     Latest::new(
-        Stamp {
+        Timestamp {
             time_ms,
             node: node(1),
         },

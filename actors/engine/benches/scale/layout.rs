@@ -14,7 +14,7 @@ use troupe_base::limits::CONTROL_TICK_MS;
 use troupe_control::layout::{Incarnation, Layout, LayoutParameters, ShardSet};
 use troupe_control::{
     ClusterSecret, Command, ControlCore, ControlState, Effect, Event, PublishedLayouts, RequestId,
-    Row, Secrets, Stamp,
+    Row, Secrets, Timestamp,
 };
 use troupe_test_kit::gossip::node_id;
 
@@ -236,7 +236,7 @@ impl Planes {
 /// The rows that every node starts with: one shared secret, so that the nodes do not each generate
 /// and broadcast one.
 fn initial_rows() -> Vec<Row> {
-    let drawn = Stamp {
+    let drawn = Timestamp {
         time_ms: BEGAN_MS - 1,
         node: node_id(0),
     };
