@@ -57,7 +57,7 @@ mutations! {
     DigestsBehindTheCommits,
     /// An item read returns the state of the nearest replica alone.
     ItemFromOneReplica,
-    /// A node that starts on a copy of its folder tells followers of a loss.
+    /// A node that starts on a copy of its folder tells subscribers of a loss.
     CopyTakenForLoss,
     /// A replica becomes complete without the histories of its peers.
     HistoryNotAdopted,
@@ -65,11 +65,11 @@ mutations! {
     ComparedHistoryNotAdopted,
     /// A former replica stays at the change that its successor has adopted.
     HandOverLeavesNoChange,
-    /// A follower that has received nothing counts as having seen all that the stores have.
+    /// A subscriber that has received nothing counts as having seen all that the stores have.
     IdleReadCountsAsReceived,
     /// A watch sends items that the client's stamp does not cover yet.
     ItemsSentBeforeTheirStamp,
-    /// A follower of a quiet partition gets no new seen marker.
+    /// A subscriber of a quiet partition gets no new seen marker.
     QuietMarkerNotRenewed,
     /// The key of a collected tombstone expires the marker of a pruning watch, again and again.
     LastingMarkerExpires,

@@ -1,4 +1,4 @@
-//! Stamps: how far the stores had come when a follower last read, and last received something.
+//! Stamps: how far the stores had come when a subscriber last read, and last received something.
 //!
 //! A seen marker says "I have everything up to here", and a stamp "I have nothing beyond here".
 //! See `docs/design/history.md`. A stamp is sealed like a marker, as pairs of 64 bits:
@@ -63,12 +63,12 @@ impl NodeTag {
     }
 }
 
-/// The last change of each of a follower's replicas, at some moment.
+/// The last change of each of a subscriber's replicas, at some moment.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Frontier {
     pub changes: Vec<(NodeTag, StoreChange)>,
-    /// If a shard's replicas still have this many of `changes`, they have all that a follower could
-    /// see of the shard at that moment.
+    /// If a shard's replicas still have this many of `changes`, they have all that a subscriber
+    /// could see of the shard at that moment.
     pub needed: u8,
 }
 
@@ -129,7 +129,7 @@ impl Frontier {
     }
 }
 
-/// What a follower's cursor and its items rely on.
+/// What a subscriber's cursor and its items rely on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HistoryStamp {
     /// As of its last read. If the store lacks that, its cursor has expired.
@@ -137,12 +137,12 @@ pub struct HistoryStamp {
     /// As of its last item, listing or write, if it has received nothing in later reads.
     pub idle_since: Option<Frontier>,
     /// Never decides whether something was lost, only whether that loss is news, and whether the
-    /// follower was served by a clock that was ahead.
+    /// subscriber was served by a clock that was ahead.
     pub issued: WallMs,
 }
 
 impl HistoryStamp {
-    /// Covers all that the follower holds.
+    /// Covers all that the subscriber holds.
     pub fn received(&self) -> &Frontier {
         self.idle_since.as_ref().unwrap_or(&self.read)
     }

@@ -1,5 +1,5 @@
 //! A replica that has been compared with its peers takes over what their histories vouch for.
-//! Otherwise followers would be told of a loss once the nodes that they knew are replaced.
+//! Otherwise subscribers would be told of a loss once the nodes that they knew are replaced.
 
 use futures_util::future::join_all;
 use std::collections::BTreeMap;

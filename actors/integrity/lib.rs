@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | a damaged snapshot | [`checksums`] | before the store is opened | The node refuses to start. |
 //! | a copy that may be a restore | [`store_identity`], [`lost_revocations`] | at the start | Users are signed out, unless peers confirm it. |
-//! | a rollback that no peer remembers | [`lost_revocations`] | when a follower proves it | Users are signed out. |
+//! | a rollback that no peer remembers | [`lost_revocations`] | when a subscriber proves it | Users are signed out. |
 //! | a disk that was rolled back or emptied | [`data_loss`] | when peers answer | The shards recover, with the [`adoption`] of their peers' histories, before they vote. |
 //! | a missing row | [`row_check`] | after the start | The shard is compared with its other replicas. |
 //! | a damaged row that a reader met | [`repair`] | every second | The other replicas' state replaces it. |

@@ -1,5 +1,6 @@
 //! A store that has gone back may lack revocations, and nobody knows which. So all temporary
-//! credentials are revoked: on a copy that no peer confirms, and when a follower proves a rollback.
+//! credentials are revoked: on a copy that no peer confirms, and when a subscriber proves a
+//! rollback.
 
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
@@ -33,8 +34,8 @@ pub(crate) async fn revoke_unless_confirmed(router: &Router, control: &Control, 
     revoke_all(router, control, started).await;
 }
 
-/// Raises an alarm when a follower proves a rollback. Also revokes all temporary credentials, unless
-/// that has been done since its stamp was issued. Never returns.
+/// Raises an alarm when a subscriber proves a rollback. Also revokes all temporary credentials,
+/// unless that has been done since its stamp was issued. Never returns.
 pub async fn revoke_after_rollbacks(router: Arc<Router>, control: Control) {
     loop {
         let stamp = router.history().next_rollback().await;

@@ -1,6 +1,6 @@
 //! The file `store-identity` in `metadata_dir`, by which a node notices its first start on a copy
 //! of its store. The copy may be a move or a restore, so this only makes the node doubt that it has
-//! every revocation. Followers do not depend on it.
+//! every revocation. Subscribers do not depend on it.
 //!
 //! ```text
 //! 1798761600123456789     when the folder `store` was created, in nanoseconds, or else its inode

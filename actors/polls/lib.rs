@@ -5,7 +5,7 @@
 //! | [`feed`] | turns the changes of a bucket or of some partitions into the events of a watch |
 //! | [`bucket_watch`] | names the items that change in a whole bucket |
 //! | [`range_poll`] | reads what changed in a range since a seen marker |
-//! | [`stamps`] | finds out whether the store has lost what a follower has seen |
+//! | [`stamps`] | finds out whether the store has lost what a subscriber has seen |
 //! | [`poll`] | the loop of every poll: subscribe, read, wait |
 
 pub mod bucket_watch;

@@ -744,7 +744,7 @@ impl ShardCore {
     /// Stages the deletion of the values that are due at `upto` in the items that `due` names.
     /// [`Event::Submit`] must be the next event. `due` are rows of the stored schedule, each with
     /// its partition. No other replica is told: each has its own schedule. An item whose row is not
-    /// due yet is stored again as it is, which only wakes its followers.
+    /// due yet is stored again as it is, which only wakes its subscribers.
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.

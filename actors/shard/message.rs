@@ -202,7 +202,7 @@ pub(super) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
 
 impl MergeAnswer {
     /// Encodes the answers to several merges as one body. `progress` is that after the merges, so a
-    /// follower's stamp can cover a read repair.
+    /// subscriber's stamp can cover a read repair.
     pub fn encode_all(progress: StoreProgress, answers: &[MergeAnswer]) -> Vec<u8> {
         let mut body = to_bytes(&progress);
         for answer in answers {

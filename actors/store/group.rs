@@ -32,7 +32,7 @@ pub(crate) struct Group<'w> {
     /// Whether any write grows the store.
     pub(crate) grows: bool,
     /// Whether it gets a position in the history. The notes of backups and the collection of a
-    /// tombstone need none, because no follower sees them.
+    /// tombstone need none, because no subscriber sees them.
     pub(crate) is_change: bool,
     /// See [`Write::PutAdoptedHistory`].
     pub(crate) adopted_history: Option<&'w [u8]>,

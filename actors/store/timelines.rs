@@ -6,7 +6,7 @@
 //! "adopted"        →  the content of `Write::PutAdoptedHistory` ‖ CRC32C u32 BE
 //! ```
 //!
-//! A damaged row counts as missing. Followers are then told of a loss, which keeps their data.
+//! A damaged row counts as missing. Subscribers are then told of a loss, which keeps their data.
 
 use crate::group::Group;
 use crate::keys::environment::{decode_u64, decode_u64s, encode_u64, encode_u64s};
@@ -97,7 +97,7 @@ impl Timelines {
         for row in view.range(Keyspace::History, all, false)? {
             let (key, value) = row?;
             if self.load_row(key, value).is_none() {
-                log::error!("a row of the store's history is damaged: some followers start over");
+                log::error!("a row of the store's history is damaged: some subscribers start over");
             }
         }
         Ok(())

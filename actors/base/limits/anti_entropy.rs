@@ -104,8 +104,8 @@ pub const ANTI_ENTROPY_BUSY_TICK_MS: u64 = 10;
 /// not stored yet. Beyond it the sender's round ends, and begins again later.
 pub const ANTI_ENTROPY_PUSHES_MAX: usize = 64;
 
-/// Default for how long a tombstone stays visible to followers before it is collected, in
-/// milliseconds. A follower that has not polled for longer must start over.
+/// Default for how long a tombstone stays visible to subscribers before it is collected, in
+/// milliseconds. A subscriber that has not polled for longer must start over.
 pub const TOMBSTONE_DELAY_MS_DEFAULT: u64 = 24 * 60 * 60 * 1000;
 
 /// Passes of tombstone collection over all shards per tombstone delay. A tombstone is collected one

@@ -11,7 +11,7 @@ pub const WATERMARK_STEP_MS: u64 = 60_000;
 pub const WRITER_HISTORY_MAX: usize = 4096;
 
 /// Timelines of other stores that a node vouches for: about one for each of their starts. A
-/// follower whose stamp relies on older ones is told `lost`, which keeps its data.
+/// subscriber whose stamp relies on older ones is told `lost`, which keeps its data.
 pub const HISTORY_ENTRIES_MAX: usize = 4096;
 
 /// Changes that a shard keeps in memory so that a poll of a range need not read the range again. A

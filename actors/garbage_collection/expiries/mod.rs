@@ -169,8 +169,8 @@ struct Announcer {
     pass: ExpiryPass,
 }
 
-/// Wakes the followers of the values that have ended by an untrusted clock. Such a value is hidden
-/// but not deleted yet, and followers learn only of commits.
+/// Wakes the subscribers of the values that have ended by an untrusted clock. Such a value is
+/// hidden but not deleted yet, and subscribers learn only of commits.
 async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<(), String> {
     let ClusterTime {
         deletes_upto,
@@ -213,7 +213,7 @@ async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<
     while let Some(page) = read(&**shards.store(), |snapshot| pass.next_page(snapshot))? {
         let began = monotonic_now();
         let batches = page.rows.into_iter().filter_map(|(shard, mut rows)| {
-            // The shard stores an item that is not due yet as it is, which wakes its followers.
+            // The shard stores an item that is not due yet as it is, which wakes its subscribers.
             rows.retain(|row| !shown.contains(&row.at.moment()));
             (!rows.is_empty()).then(|| shards.expire(shard, deletes_upto, rows))
         });

@@ -40,8 +40,8 @@ use troupe_quorum::router::Router;
 use troupe_shard::{Changes, PollError, Since};
 use troupe_store::range::KeyRange;
 
-/// The age at which a follower's seen marker is replaced: half of the time for which every replica
-/// accepts it.
+/// The age at which a subscriber's seen marker is replaced: half of the time for which every
+/// replica accepts it.
 pub fn marker_renewal(router: &Router) -> Duration {
     Duration::from_millis(router.shards().limits().tombstone_delay_ms / 4)
 }

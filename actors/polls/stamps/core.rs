@@ -1,6 +1,6 @@
 //! Decides whether the replicas of a shard still have all that a stamp covers.
 //!
-//! Whatever a follower has received was stored at a majority of the replicas, within the changes
+//! Whatever a subscriber has received was stored at a majority of the replicas, within the changes
 //! that its stamp names for them. So nothing is lost while fewer than a majority of those changes
 //! are.
 
@@ -19,7 +19,7 @@ pub(super) struct Witness {
     pub(super) vouched: BTreeMap<StoreChange, ShardSet>,
 }
 
-/// Whether the store has what it had at the follower's last read.
+/// Whether the store has what it had at the subscriber's last read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
     Contained,

@@ -1,4 +1,4 @@
-//! Checks a follower's stamps, and gives it new ones. See `docs/design/history.md`.
+//! Checks a subscriber's stamps, and gives it new ones. See `docs/design/history.md`.
 //!
 //! The answers to a read say how far each store has come. While those continue the timelines of
 //! the stamp, nothing can have been lost, and no further message is needed. Otherwise the replicas
@@ -23,11 +23,11 @@ use troupe_shard::PollError;
 
 type LastChanges = BTreeMap<NodeId, StoreChange>;
 
-/// Keeps the stamp of one follower up to date.
+/// Keeps the stamp of one subscriber up to date.
 pub struct StampKeeper {
     router: Arc<Router>,
     shards: ShardSet,
-    /// What the follower holds, each for some shards. After a renewal it is one for all.
+    /// What the subscriber holds, each for some shards. After a renewal it is one for all.
     stamps: Vec<HeldStamp>,
     /// Earlier answers of peers may be from before a rollback.
     since: HeardMark,
@@ -40,16 +40,16 @@ pub struct StampKeeper {
 struct HeldStamp {
     stamp: HistoryStamp,
     shards: ShardSet,
-    /// Those of them in which the follower resumes from the cursor that came with this stamp.
+    /// Those of them in which the subscriber resumes from the cursor that came with this stamp.
     cursors: ShardSet,
 }
 
-/// The shards in which a follower cannot go on, because the store lacks what it had at a read.
+/// The shards in which a subscriber cannot go on, because the store lacks what it had at a read.
 #[derive(Default)]
 pub(crate) struct Gaps {
-    /// The follower may hold the last copy of a change.
+    /// The subscriber may hold the last copy of a change.
     pub(crate) lost: ShardSet,
-    /// The store has all that the follower has received, but the cursor lies beyond that.
+    /// The store has all that the subscriber has received, but the cursor lies beyond that.
     pub(crate) expired: ShardSet,
 }
 
@@ -63,8 +63,8 @@ impl Gaps {
     }
 }
 
-/// The replicas of the follower's shards, as of the last renewal. For a whole bucket it would take
-/// too long to derive this for each page.
+/// The replicas of the subscriber's shards, as of the last renewal. For a whole bucket it would
+/// take too long to derive this for each page.
 struct Scope {
     /// The oldest and the newest live layout version.
     versions: (u64, u64),
@@ -89,7 +89,7 @@ pub async fn fresh_stamp(
 }
 
 impl StampKeeper {
-    /// For a follower of `shards`. Create it before the first read.
+    /// For a subscriber of `shards`. Create it before the first read.
     pub(crate) fn new(router: &Arc<Router>, shards: ShardSet) -> StampKeeper {
         StampKeeper {
             router: Arc::clone(router),
@@ -103,8 +103,8 @@ impl StampKeeper {
         }
     }
 
-    /// Adds the stamps that the follower has brought for some of its shards. The first came with its
-    /// cursor.
+    /// Adds the stamps that the subscriber has brought for some of its shards. The first came with
+    /// its cursor.
     pub(crate) fn add(&mut self, shards: ShardSet, stamps: &[HistoryStamp]) {
         let mut cursors = shards;
         for stamp in stamps {
@@ -144,8 +144,8 @@ impl StampKeeper {
         std::mem::take(&mut self.gaps)
     }
 
-    /// Checks the follower's stamps, and returns the one for a read that has found nothing. Call
-    /// it after each read, before the follower gets anything of that read.
+    /// Checks the subscriber's stamps, and returns the one for a read that has found nothing. Call
+    /// it after each read, before the subscriber gets anything of that read.
     ///
     /// # Errors
     /// That of the [`Gaps`]. [`ReadError::Unavailable`].
@@ -175,7 +175,7 @@ impl StampKeeper {
         }
 
         if self.needs_witnesses(&layout, &scope, &heard) {
-            // Boxed, so that a waiting follower does not carry the memory for it.
+            // Boxed, so that a waiting subscriber does not carry the memory for it.
             heard = Box::pin(self.check(&layout, &scope)).await?;
         }
 
@@ -189,8 +189,8 @@ impl StampKeeper {
             .map_or(Ok(stamp), |error| Err(error.into()))
     }
 
-    /// Passes on the outcome of a read, but checks the stamps if its marker has expired. A follower
-    /// that is told of an expiry deletes what the store lacks.
+    /// Passes on the outcome of a read, but checks the stamps if its marker has expired. A
+    /// subscriber that is told of an expiry deletes what the store lacks.
     pub(crate) async fn loss_before_expiry<T>(
         &mut self,
         read: Result<T, ReadError>,
@@ -221,7 +221,7 @@ impl StampKeeper {
         self.add(self.shards, std::slice::from_ref(stamp));
     }
 
-    /// A frontier of the follower's stamps that covers all that it holds, if there is one.
+    /// A frontier of the subscriber's stamps that covers all that it holds, if there is one.
     fn last_received(&self) -> Option<&Frontier> {
         mutation!(IdleReadCountsAsReceived => return None);
         if self.must_advance {
@@ -264,7 +264,7 @@ impl StampKeeper {
         scope.nodes.iter().filter_map(last).collect()
     }
 
-    /// The changes that the follower's stamps name for `node`.
+    /// The changes that the subscriber's stamps name for `node`.
     fn named(&self, node: NodeId) -> impl Iterator<Item = StoreChange> {
         let stamps = self.stamps.iter();
         stamps.filter_map(move |held| held.stamp.read.change_at(node))
@@ -276,7 +276,7 @@ impl StampKeeper {
 
     /// What the next stamp names for a replica that has not answered.
     ///
-    /// It may be one of the majority that has what the follower saw earlier, so its change should
+    /// It may be one of the majority that has what the subscriber saw earlier, so its change should
     /// stay. But it may also have been replaced since. Its old change would then count as gone for
     /// ever, and the next replacement as a loss. So the change stays only if the replica had it
     /// when it last answered this node, or if the replicas that were read may be no majority.
@@ -336,7 +336,8 @@ impl StampKeeper {
             }
         }
 
-        // The follower starts over. What an absent node may have lost must not count a second time.
+        // The subscriber starts over. What an absent node may have lost must not count a second
+        // time.
         if !losses.is_empty() {
             self.stamps.clear();
         }

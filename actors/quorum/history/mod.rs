@@ -1,4 +1,4 @@
-//! This node's history: the changes of any store that it vouches for. Followers' stamps are
+//! This node's history: the changes of any store that it vouches for. Subscribers' stamps are
 //! checked against the histories of a shard's replicas. See `docs/design/history.md`.
 
 mod record;

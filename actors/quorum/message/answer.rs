@@ -100,7 +100,7 @@ pub struct PageAnswer<'a> {
     /// A page for each query, as far as the limits allow.
     #[serde(borrow)]
     pub rows: PageRows<'a>,
-    /// For the stamp of a follower that receives these items.
+    /// For the stamp of a subscriber that receives these items.
     pub progress: StoreProgress,
 }
 
@@ -171,7 +171,7 @@ pub struct ChangesAnswer<'a> {
     /// The state hashes of the first keys of [`WireSince::Recent`], from a snapshot that contains
     /// `reach`. Zero without a row.
     pub hashes: Vec<WireHash>,
-    /// For the stamp of a follower that receives these items.
+    /// For the stamp of a subscriber that receives these items.
     pub progress: StoreProgress,
 }
 

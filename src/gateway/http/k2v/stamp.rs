@@ -1,4 +1,4 @@
-//! The parameter `stamp`. A follower's own write lies beyond its last event id, so the answer
+//! The parameter `stamp`. A subscriber's own write lies beyond its last event id, so the answer
 //! brings a stamp that it appends to that id. See `docs/design/history.md`.
 
 use super::service::{Admitted, Outcome, Service};
