@@ -280,7 +280,7 @@ impl Tenure {
         }
     }
 
-    /// Notes the present leader_role.
+    /// Notes the present role.
     pub(crate) fn observe(&mut self, leader_role: LeaderRole) {
         self.generation += u64::from(leader_role == LeaderRole::First);
     }
