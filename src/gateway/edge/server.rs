@@ -571,6 +571,29 @@ mod tests {
 
     const VALID: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
+    #[actix_rt::test]
+    async fn a_socket_takes_no_slot_before_its_request_can_be_read() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        io::Write::write_all(&mut client, b"G").unwrap();
+        let (socket, _) = listener.accept().unwrap();
+        socket.peek(&mut [0]).unwrap();
+        socket.set_nonblocking(true).unwrap();
+
+        let capacity = Capacity::new(1);
+        let admission = Admission {
+            registry: Registry::start(Arc::clone(&capacity), None),
+            beats: Beats::default(),
+        };
+        let factory = admission.service(prepare_tcp);
+        let service = factory.new_service(()).await.unwrap();
+
+        let admitted = Service::call(&service, TcpStream::from_std(socket).unwrap());
+        assert_eq!(capacity.open_connections(), 0);
+        let (socket, _link) = admitted.await.unwrap();
+        assert_eq!(socket.try_read(&mut [0]).unwrap(), 1);
+    }
+
     #[test]
     fn only_the_known_fields_of_a_valid_traceparent_reach_the_log() {
         assert_eq!(valid_traceparent(VALID), Some(VALID));
