@@ -99,6 +99,9 @@ export class Leadership {
 
   /** It asks without leading, so a tab whose sign-in has ended interrupts no other. */
   async #checkAccess() {
+    // A read says nothing about writes, so it is no reason to interrupt a leader whose writes pass.
+    if (this.rank === RANK.cannotWrite && !this.#syncer.hasBlockedItems) return
+
     const mayDoBetter = !this.#isLeading && this.#syncer.bestRank > this.report.rank
     if (mayDoBetter && (await this.#syncer.canRead())) this.restoreRank()
   }

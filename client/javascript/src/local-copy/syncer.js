@@ -28,6 +28,10 @@ export class Syncer {
     return this.#merge ? RANK.full : RANK.cannotMerge
   }
 
+  get hasBlockedItems() {
+    return this.#disk.state.blocked.size > 0
+  }
+
   async canRead() {
     try {
       await readReceipt(this.#partition, this.#disk.state.receipt, this.#disk.closed)
@@ -61,7 +65,7 @@ export class Syncer {
     await session.begin()
 
     // A page may never stay open for as long as the pauses between retries.
-    const hasOldRefusals = this.#isFirstSession && this.#disk.state.blocked.size > 0
+    const hasOldRefusals = this.#isFirstSession && this.hasBlockedItems
     if (hasOldRefusals) await retry(session, [...PASSING_REFUSALS, ...LASTING_REFUSALS])
     this.#isFirstSession = false
 

@@ -128,6 +128,9 @@ class Syncer:
             is_waiting = self._is_wanted() and not self._session
             if not is_waiting or self.rank == self._best_rank:
                 continue
+            # A read says nothing about writes, so it is no reason to interrupt a leader whose writes pass.
+            if self.rank == Rank.CANNOT_WRITE and not self._disk.state.blocked:
+                continue
 
             try:
                 await remote.read_receipt(self._partition, self._disk.state.receipt)
