@@ -226,7 +226,12 @@ async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {
 /// Lets the node take part in read quorums again, although it was not compared with all other
 /// replicas.
 async fn accept_data_loss(admin: &Admin, _: &AdminCall) -> AdminResult {
+    // Credentials may carry a date from before a clock was set back.
+    let time = cluster_time();
+    let latest = time.latest?;
+    let revoked_up_to = time.for_revocations().unwrap_or(latest).max(latest);
+
     json(&AcceptDataLossResponse {
-        was_waiting: admin.node.accept_data_loss(cluster_time().latest?).await?,
+        was_waiting: admin.node.accept_data_loss(revoked_up_to).await?,
     })
 }
