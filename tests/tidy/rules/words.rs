@@ -28,9 +28,10 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
 }
 
 /// The attributes of tests that `cargo test` leaves to the gate or to the long tier.
-const TIERS: [&str; 2] = [
+const TIERS: [&str; 3] = [
     "#[ignore = \"slow: run `.ci/run`\"]",
     "#[ignore = \"long: run `.ci/run simulator`\"]",
+    "#[ignore = \"long: run `.ci/run seeds`\"]",
 ];
 
 /// A test that cannot run must not count as passed. `.ci/run` provides what an ignored test needs,
