@@ -13,7 +13,7 @@ mod revocations;
 mod service;
 mod totals;
 
-pub use origins::{BackupHistory, ClusterHistory, Origin};
+pub use origins::{BackupHistory, BucketOrigin, ClusterHistory};
 pub use replicas::{ReplaceRowError, Replicas};
 pub use revocation_cache::UserRevocations;
 pub use revocations::item_of as item_of_revocations;

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! bucket   the notes of backups
-//! item     the restored bucket's id, and "origin"  →  postcard: Origin
+//! item     the restored bucket's id, and "origin"  →  postcard: BucketOrigin
 //! ```
 
 use crate::replicas::Replicas;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_base::process::used_shards;
-use troupe_causality::{Frontier, HistoryStamp, Item, MarkerKeys, Value};
+use troupe_causality::{Frontier, HistoryStamp, Item, MarkerKeys, StoreChange, Value};
 use troupe_control::layout::ShardSet;
 use troupe_polls::stamps::fresh_stamp;
 use troupe_quorum::ReadError;
@@ -45,17 +45,31 @@ pub struct BackupHistory {
     /// The bucket's id in the backup. Its seals and its partitions' shards depend on that.
     pub bucket: BucketId,
     pub marker_keys: MarkerKeys,
-    /// They were read before the backup's last items.
-    pub entries: Vec<HistoryEntry>,
+    /// It was read before the backup's last items.
+    pub history: ClusterHistory,
 }
 
 impl BackupHistory {
     /// Whether the backup has all that the holder of `stamp` has received of `shards`.
     pub fn contains(&self, stamp: &HistoryStamp, shards: &ShardSet) -> bool {
-        let with_shards = |change| (change, vouched_shards(&self.entries, change));
+        let ClusterHistory { current, past } = &self.history;
+        let with_shards = |change| {
+            let mut shards = vouched_shards(current, change);
+            shards.extend_with(&vouched_shards(past, change));
+            (change, shards)
+        };
         let vouched: BTreeMap<_, _> = stamp.changes().map(with_shards).collect();
+
+        // A backup reads quorums, so it may lack a write that only one replica had. A single later
+        // change can have brought that write to a majority, and so to the subscriber.
+        let is_later = |change: &StoreChange| {
+            let mut timelines = current.iter().map(|(end, _)| end.timeline);
+            vouched[change].is_empty() && timelines.any(|it| it == change.timeline)
+        };
         let has = |frontier: &Frontier, shard| {
-            frontier.needed > 0 && frontier.missing(|it| vouched[&it].contains(shard)) == 0
+            frontier.needed > 0
+                && !frontier.changes.iter().any(|(_, it)| is_later(it))
+                && frontier.missing(|it| vouched[&it].contains(shard)) == 0
         };
         shards
             .indexes()
@@ -65,13 +79,13 @@ impl BackupHistory {
 
 /// The backup that a bucket was last restored from as a whole.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Origin {
+pub struct BucketOrigin {
     pub backup: BackupHistory,
     /// Covers the restored items, because this cluster may lose them too.
     restored: Frontier,
 }
 
-impl Origin {
+impl BucketOrigin {
     /// The partition of the backup that became `restored`.
     pub fn partition(&self, restored: &Partition) -> Partition {
         Partition::new(self.backup.bucket, restored.key.clone())
@@ -127,7 +141,7 @@ impl Replicas {
             partition,
             sort_key: key.sort_key,
             context,
-            value: Value::Bytes(encode(&Origin { backup, restored }).into()),
+            value: Value::Bytes(encode(&BucketOrigin { backup, restored }).into()),
         };
         self.write(&self.layout(), shard, Arc::new(vec![write]))
             .await?;
@@ -142,7 +156,7 @@ impl Replicas {
         &self,
         bucket: BucketId,
         bytes_max: usize,
-    ) -> Result<Option<Origin>, ReadError> {
+    ) -> Result<Option<BucketOrigin>, ReadError> {
         let (partition, key) = item_of(bucket);
         // Each sibling is of a restore that has finished.
         let render =
@@ -198,4 +212,49 @@ fn item_of(bucket: BucketId) -> (Partition, ItemKey) {
         sort_key: SortKey::new("origin").expect("it is short"),
     };
     (partition, key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_causality::{NodeTag, Timeline};
+
+    fn change((timeline, position): (u64, u64)) -> StoreChange {
+        let timeline = Timeline::new(timeline);
+        StoreChange { timeline, position }
+    }
+
+    /// The stamp agrees with the backup on two replicas, and names `third` for the other.
+    fn is_contained(third: (u64, u64)) -> bool {
+        let entry = |end| (change(end), ShardSet::ALL);
+        let backup = BackupHistory {
+            bucket: BucketId([1; 32]),
+            marker_keys: MarkerKeys::default(),
+            history: ClusterHistory {
+                current: [(1, 40), (2, 25), (3, 16)].map(entry).into(),
+                past: vec![entry((4, 10))],
+            },
+        };
+
+        let nodes = (0..3).map(|node| NodeTag::of(NodeId([node; 32])));
+        let changes = nodes.zip([(1, 40), (2, 25), third].map(change)).collect();
+        let stamp = HistoryStamp {
+            read: Frontier { changes, needed: 2 },
+            idle_since: None,
+            issued: WallMs(0),
+        };
+        backup.contains(&stamp, &ShardSet::ALL)
+    }
+
+    #[test]
+    fn a_backup_does_not_vouch_for_a_stamp_that_is_later_at_one_replica() {
+        assert!(is_contained((3, 16)));
+        assert!(!is_contained((3, 17)));
+    }
+
+    #[test]
+    fn a_backup_vouches_for_a_stamp_although_one_disk_had_gone_back_or_died() {
+        assert!(is_contained((4, 11)));
+        assert!(is_contained((5, 11)));
+    }
 }

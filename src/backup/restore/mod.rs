@@ -41,15 +41,14 @@ use troupe_base::ids::BucketId;
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::MarkerKeys;
 use troupe_control::Alias;
-use troupe_quorum::message::HistoryEntry;
-use troupe_replication::BackupHistory;
+use troupe_replication::{BackupHistory, ClusterHistory};
 
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
 
-const NO_MARKER_KEYS: &str = "The backup holds no secrets, so all local copies will take this restore \
-    for a loss, and write back what was deleted since their last sync. For a planned move, make a \
-    backup that is encrypted or has --plain-secrets.";
+const NO_MARKER_KEYS: &str = "The backup holds no secrets or was made with --bucket, so all local \
+    copies will take this restore for a loss, and write back what was deleted since their last \
+    sync. For a planned move, back up all buckets, encrypted or with --plain-secrets.";
 
 const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
                       it is the right one, with --dry-run or --into.";
@@ -128,7 +127,7 @@ pub struct Restore<'a> {
     newest_backup: BackupTime,
     /// See [`BackupHistory`].
     marker_keys: Option<MarkerKeys>,
-    history: Vec<HistoryEntry>,
+    history: ClusterHistory,
     sorter: Sorter,
     report: RestoreReport,
 }
@@ -198,7 +197,10 @@ impl<'a> Restore<'a> {
                     restricted_keys: Vec::new(),
                     newest_backup,
                     marker_keys: catalog.marker_keys.clone(),
-                    history: [&catalog.past_history[..], &backup.body.current_history].concat(),
+                    history: ClusterHistory {
+                        current: backup.body.current_history.clone(),
+                        past: catalog.past_history.clone(),
+                    },
                     sorter: Sorter::default(),
                     report,
                 };
@@ -285,8 +287,8 @@ impl<'a> Restore<'a> {
         })
     }
 
-    /// Only for a bucket that now has all items of the backup. Devices delete what it lacks, and they
-    /// may hold the last copies.
+    /// Only for a bucket that now has all items of the backup. Devices delete what it lacks, and
+    /// they may hold the last copies.
     async fn adopt_history(
         &self,
         part: &Part,
@@ -298,7 +300,7 @@ impl<'a> Restore<'a> {
             return Ok(());
         };
 
-        // A restore in place consists of ordinary writes, and the bucket keeps the origin that it has.
+        // A restore in place consists of ordinary writes, and the bucket keeps its origin.
         let source = part.target.settings.id;
         if self.is_same_cluster && id == source {
             return Ok(());
@@ -307,7 +309,7 @@ impl<'a> Restore<'a> {
         let backup = BackupHistory {
             bucket: source,
             marker_keys,
-            entries: self.history.clone(),
+            history: self.history.clone(),
         };
         self.cluster.ask(Request::SetOrigin(id, backup)).await
     }

@@ -25,7 +25,7 @@ use troupe_causality::{Expiry, MarkerError, SeenMarker, TokenKey};
 use troupe_polls::range_poll::{PollVerdict, RangeChange, RangeChanges, renewal_of};
 use troupe_quorum::ReadError;
 use troupe_quorum::subscription::QuorumSubscription;
-use troupe_replication::Origin;
+use troupe_replication::BucketOrigin;
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
 
@@ -144,7 +144,7 @@ pub fn parse_poll_range(
 }
 
 /// For a marker from before the restore, one that is expired or lost.
-fn translate(origin: &Origin, partition: &Partition, text: &str) -> Option<SeenMarker> {
+fn translate(origin: &BucketOrigin, partition: &Partition, text: &str) -> Option<SeenMarker> {
     let former = origin.partition(partition);
     let mut marker = origin.backup.marker_keys.open(former.hash, text).ok()?;
     let shards = [former.shard()].into_iter().collect();

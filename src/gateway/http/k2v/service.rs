@@ -33,7 +33,7 @@ use troupe_causality::{Context, Value};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_quorum::ReadError;
 use troupe_replication::quota::WriteDemand;
-use troupe_replication::{Origin, Replicas};
+use troupe_replication::{BucketOrigin, Replicas};
 use troupe_shard::{Condition, ItemWrite, Receipt, UnknownCause, WriteError};
 
 /// The type of every answer that is not raw bytes. Clients compare it by equality.
@@ -218,7 +218,10 @@ impl Service {
 
     /// The origin of the request's bucket, for a cursor that was not issued here. It is not counted
     /// once it is read, so drop it before the next wait.
-    pub(super) async fn origin(&self, request: &Admitted<'_>) -> Result<Option<Origin>, ApiError> {
+    pub(super) async fn origin(
+        &self,
+        request: &Admitted<'_>,
+    ) -> Result<Option<BucketOrigin>, ApiError> {
         let bucket = request.grant.bucket();
         match self.replicas.origin(bucket, UNCOUNTED_BYTES_MAX).await {
             Err(ReadError::TooLarge(bytes)) => {

@@ -136,7 +136,7 @@ impl<'w> Game<'w> {
                 self.backup = Some(BackupHistory {
                     bucket: BUCKET,
                     marker_keys: MarkerKeys::default(),
-                    entries: [history.past, history.current].concat(),
+                    history,
                 });
             }
             Step::Rollback => {
@@ -155,18 +155,18 @@ impl<'w> Game<'w> {
                 self.change();
                 self.world.machines[one].start();
                 self.world.pass(30_000)?;
+
+                // The new device's stamp names only the disk that now dies.
+                if self.run.plan.copies() == 2 && self.run.draw(2) == 0 {
+                    self.lose_disk(1 - one)?;
+                }
             }
             Step::MovedFolder => {
                 self.world.stop(one..one + 1)?;
                 self.world.machines[one].disk = self.world.machines[one].disk.copy();
                 self.may_sign_out |= self.run.plan.copies() == 1;
             }
-            Step::LostDisk => {
-                self.world.pass(BACKUP_AGE_MS)?;
-                self.world.machines[one].cut_power();
-                self.world.machines[one].disk = Disk::empty(self.run.draw(u64::MAX));
-                self.change();
-            }
+            Step::LostDisk => self.lose_disk(one)?,
             Step::OlderDisk => {
                 self.world.pass(BACKUP_AGE_MS)?;
                 self.roll_back(one..one + 1);
@@ -187,6 +187,14 @@ impl<'w> Game<'w> {
         self.world.pass(1000)?;
         self.world
             .wait(REPAIR_MS_MAX, Promise::CallsAreServed, World::alarm)
+    }
+
+    fn lose_disk(&mut self, one: usize) -> Option<()> {
+        self.world.pass(BACKUP_AGE_MS)?;
+        self.world.machines[one].cut_power();
+        self.world.machines[one].disk = Disk::empty(self.run.draw(u64::MAX));
+        self.change();
+        Some(())
     }
 
     fn roll_back(&mut self, machines: Range<usize>) {

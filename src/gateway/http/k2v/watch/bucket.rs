@@ -24,7 +24,7 @@ use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 use troupe_causality::{SeenMarker, TokenKey};
 use troupe_control::layout::ShardSet;
 use troupe_polls::feed::{BucketFeed, BucketPosition, FeedEvent};
-use troupe_replication::Origin;
+use troupe_replication::BucketOrigin;
 use troupe_shard::{LogId, LogPosition};
 
 const PURPOSE: &str = "event id";
@@ -76,7 +76,7 @@ impl BucketEvents {
 }
 
 /// For an id from before the restore, a position that is expired or lost.
-fn translate(origin: &Origin, prefix: &str, id: &str) -> Option<BucketPosition> {
+fn translate(origin: &BucketOrigin, prefix: &str, id: &str) -> Option<BucketPosition> {
     let scope = scope(PURPOSE, origin.backup.bucket, prefix);
     let (stamp, _) = id.split_once('.')?;
     let stamp = open_stamps(&origin.backup.marker_keys, scope, stamp)?.pop()?;

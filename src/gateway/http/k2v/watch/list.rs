@@ -19,7 +19,7 @@ use crate::http::k2v::service::{Admitted, Service};
 use troupe_base::ids::{BucketId, Partition, PartitionHash};
 use troupe_causality::{HistoryStamp, MarkerKeys, SeenMarker, TokenKey};
 use troupe_polls::feed::{FeedEvent, PartitionPosition, PartitionPositions, PartitionsFeed, Stage};
-use troupe_replication::Origin;
+use troupe_replication::BucketOrigin;
 
 const PURPOSE: &str = "stamp of";
 
@@ -50,8 +50,8 @@ impl ListEventIds {
         self.seal_id(&[(partition, position)])
     }
 
-    /// The position of each of `partitions`. An id with a stamp of an unknown issuer has none, because
-    /// that stamp may be for any of them.
+    /// The position of each of `partitions`. An id with a stamp of an unknown issuer has none,
+    /// because that stamp may be for any of them.
     pub(super) async fn resume(
         &self,
         service: &Service,
@@ -68,13 +68,13 @@ impl ListEventIds {
         Ok(positions.unwrap_or_else(|| vec![PartitionPosition::default(); partitions.len()]))
     }
 
-    /// The position of each of `partitions`. `None` if a stamp was issued neither for this bucket nor
-    /// for its `origin`.
+    /// The position of each of `partitions`. `None` if a stamp was issued neither for this bucket
+    /// nor for its `origin`.
     pub fn open_id(
         &self,
         partitions: &[Partition],
         id: &str,
-        origin: Option<&Origin>,
+        origin: Option<&BucketOrigin>,
     ) -> Option<Vec<PartitionPosition>> {
         let mut positions = vec![PartitionPosition::default(); partitions.len()];
         let mut group = None;
@@ -124,7 +124,11 @@ impl ListEventIds {
         groups.into_iter().flat_map(|(_, parts)| parts).collect()
     }
 
-    fn open_group<'k>(&'k self, part: &str, origin: Option<&'k Origin>) -> Option<IdGroup<'k>> {
+    fn open_group<'k>(
+        &'k self,
+        part: &str,
+        origin: Option<&'k BucketOrigin>,
+    ) -> Option<IdGroup<'k>> {
         let keys = self.tokens.marker_keys();
         if let Some(stamps) = open_stamps(keys, self.scope, part) {
             return Some(IdGroup::Own(keys, stamps));
@@ -158,7 +162,7 @@ impl ListEventIds {
 enum IdGroup<'k> {
     Own(&'k MarkerKeys, Vec<HistoryStamp>),
     /// It is from before the bucket was restored.
-    Restored(&'k Origin, HistoryStamp),
+    Restored(&'k BucketOrigin, HistoryStamp),
 }
 
 impl IdGroup<'_> {
