@@ -52,6 +52,8 @@ fn hand_over(cluster: &mut Cluster, nodes: &[NodeId]) -> u64 {
     for event in [
         Event::LayoutsInUse(LayoutsInUse::NONE),
         synced,
+        // Once to release the older version, and once to drain it.
+        Event::LayoutsInUse(LayoutsInUse::NONE),
         Event::LayoutsInUse(LayoutsInUse::NONE),
     ] {
         nodes

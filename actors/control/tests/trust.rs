@@ -56,6 +56,8 @@ fn a_node_gets_keys_and_makes_changes_only_while_it_has_a_role() {
     for event in [
         Event::LayoutsInUse(LayoutsInUse::NONE),
         synced,
+        // Once to release the older version, and once to drain it.
+        Event::LayoutsInUse(LayoutsInUse::NONE),
         Event::LayoutsInUse(LayoutsInUse::NONE),
     ] {
         nodes

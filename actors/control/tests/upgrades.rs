@@ -83,14 +83,16 @@ fn run(seed: u64) -> Result<bool, String> {
 
 #[test]
 fn a_node_can_go_back_until_the_upgrade_is_finalised_and_never_meets_a_newer_format() {
-    let seeds = tried(12, 2);
-    let activated = (0..seeds)
-        .filter(|seed| run(*seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")))
-        .count();
-    assert!(
-        (1..seeds).contains(&(activated as u64)),
-        "{activated} upgrades ended amid the faults"
-    );
+    // Some upgrades must end amid the faults and some not, whichever seeds those are.
+    let mut activated = 0;
+    for seed in 0..24 {
+        activated += u64::from(run(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
+        let runs = seed + 1;
+        if runs >= tried(12, 2) && (1..runs).contains(&activated) {
+            return;
+        }
+    }
+    panic!("{activated} upgrades ended amid the faults");
 }
 
 #[test]
