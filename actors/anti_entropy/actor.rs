@@ -25,7 +25,6 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use troupe_base::change_signal::ChangeListener;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::job;
 use troupe_base::limits::{
     ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_BUSY_TICK_MS, ANTI_ENTROPY_IDLE_TICK_MS,
     ANTI_ENTROPY_INBOX_MAX, ANTI_ENTROPY_INTERVAL_MS, ANTI_ENTROPY_KEYS_MAX,
@@ -448,7 +447,7 @@ impl AntiEntropyActor {
                 let layout = Arc::clone(&self.parts.layout);
                 self.spawn(async move {
                     while layout().is_draining(node, shard) {
-                        job::next_second().await;
+                        tokio::time::sleep(Duration::from_millis(ANTI_ENTROPY_IDLE_TICK_MS)).await;
                     }
                     remove(shards, shard).await;
                     Event::Removed(shard).into()
