@@ -23,6 +23,9 @@ pub(crate) struct Catalog {
     pub(crate) marker_keys: Option<MarkerKeys>,
     /// See [`troupe_replication::ClusterHistory`]. The manifest has the rest.
     pub(crate) past_history: Vec<HistoryEntry>,
+    /// After a clock was set back, temporary credentials may be dated later than the backup: up to
+    /// this time.
+    pub(crate) issued_ahead_ms: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +81,7 @@ impl Catalog {
             keys: control.keys().into_iter().map(key).collect(),
             marker_keys: with_secrets.then(|| control.token_key.marker_keys().clone()),
             past_history: Vec::new(),
+            issued_ahead_ms: None,
         }
     }
 
@@ -96,6 +100,8 @@ impl Catalog {
 
     /// Takes from the keys what they have lost by the time of a `later` catalog.
     pub(crate) fn restrict_keys(&mut self, later: &Catalog) {
+        self.issued_ahead_ms = self.issued_ahead_ms.max(later.issued_ahead_ms);
+
         let later: BTreeMap<&str, &KeyEntry> = later
             .keys
             .iter()

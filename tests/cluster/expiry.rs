@@ -629,6 +629,46 @@ fn confirming_the_clock_ends_a_session_that_was_dated_ahead() {
 
 #[test]
 #[ignore = "needs libfaketime"]
+fn a_move_just_after_a_clock_was_set_back_revives_no_credentials() {
+    let mut old = Clocked::start(1);
+    let key = old.cluster.admin(0).create_key("app", "garage");
+    let bucket = old.cluster.admin(0).create_bucket("mail");
+    old.cluster.admin(0).allow(&bucket, &key, &["read"]);
+    old.restart(0, "+3m");
+    old.cluster.wait_until_served(0);
+    let issued = now_ms() + 3 * 60_000;
+    old.jump(0, "+0");
+
+    let home = Home::new();
+    let repository = home.path().join("repository").display().to_string();
+    old.cluster
+        .command(0, &["backup", "create", &repository, "--plain-secrets"]);
+    let new = Cluster::start(1);
+    new.command(
+        0,
+        &[
+            "backup",
+            "restore",
+            &repository,
+            "--bucket",
+            "mail",
+            "--yes",
+        ],
+    );
+
+    let read = |issued: u64| {
+        let policy = json!({
+            "expires": now_s() + 3600, "issued": issued, "bucket": "mail", "prefix": "u/", "read": true,
+        });
+        let backend = new.client(0).with_key(&key).in_bucket("mail");
+        backend.delegated(&policy).get("u/notes", "sk").settled()
+    };
+    read(issued).expect(403);
+    read(now_ms() + 4 * 60_000).expect(404);
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
 fn a_restore_with_a_clock_that_is_behind_revives_no_credentials() {
     let old = Cluster::start(1);
     let key = old.admin(0).create_key("app", "garage");

@@ -70,6 +70,13 @@ impl BackupService {
         BackupTime(self.replicas.time().now().earliest.0)
     }
 
+    /// See [`Catalog::issued_ahead_ms`].
+    fn issued_ahead_ms(&self) -> Option<u64> {
+        let time = self.replicas.time().now();
+        let date_ms = time.for_revocations().ok()?.0;
+        (date_ms > time.estimate.0 + OWN_CLOCK_MS_MAX).then_some(date_ms)
+    }
+
     async fn answer(&self, request: &Request) -> Result<Vec<u8>, BackupError> {
         let BackupService {
             replicas, control, ..
@@ -90,7 +97,10 @@ impl BackupService {
                 let now_ms = wall_now()
                     .0
                     .clamp(earliest.saturating_sub(OWN_CLOCK_MS_MAX), earliest);
-                let catalog = Catalog::of(&control.snapshot(), *with_secrets);
+                let catalog = Catalog {
+                    issued_ahead_ms: self.issued_ahead_ms(),
+                    ..Catalog::of(&control.snapshot(), *with_secrets)
+                };
                 encode(&Description {
                     cluster,
                     now_ms,
@@ -151,7 +161,12 @@ impl BackupService {
             Request::RestrictKey {
                 key,
                 newest_backup_ms,
-            } => encode(&restrict_key(control, key, latest()?.0, *newest_backup_ms).await?),
+                issued_ahead_ms,
+            } => {
+                let ahead_ms = self.issued_ahead_ms().max(*issued_ahead_ms);
+                let up_to_ms = latest()?.0.max(ahead_ms.unwrap_or(0));
+                encode(&restrict_key(control, key, up_to_ms, *newest_backup_ms).await?)
+            }
             Request::DeletedKeys => encode(&deleted_keys(control)),
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
@@ -420,10 +435,10 @@ fn deleted_keys(control: &Control) -> Vec<String> {
 async fn restrict_key(
     control: &Control,
     key: &KeyEntry,
-    now_ms: u64,
+    up_to_ms: u64,
     newest_backup_ms: u64,
 ) -> Result<bool, BackupError> {
-    let Some(commands) = restrictions(control, key, now_ms, newest_backup_ms) else {
+    let Some(commands) = restrictions(control, key, up_to_ms, newest_backup_ms) else {
         return Ok(false);
     };
     for command in commands {
@@ -435,7 +450,7 @@ async fn restrict_key(
 fn restrictions(
     control: &Control,
     key: &KeyEntry,
-    now_ms: u64,
+    up_to_ms: u64,
     newest_backup_ms: u64,
 ) -> Option<Vec<Command>> {
     let control = control.snapshot();
@@ -482,7 +497,7 @@ fn restrictions(
 
     // No backup can know which users have signed out since. A clock that is behind would date the
     // revocation before their credentials.
-    commands.push(if now_ms < newest_backup_ms {
+    commands.push(if up_to_ms < newest_backup_ms {
         Command::RevokeAllUndated {
             key: id,
             mark_ms: newest_backup_ms,
@@ -490,7 +505,7 @@ fn restrictions(
     } else {
         Command::RevokeAll {
             key: Some(id),
-            up_to_ms: now_ms,
+            up_to_ms,
         }
     });
     Some(commands)

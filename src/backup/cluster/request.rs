@@ -69,6 +69,8 @@ pub(crate) enum Request {
     RestrictKey {
         key: KeyEntry,
         newest_backup_ms: u64,
+        /// See [`Catalog::issued_ahead_ms`].
+        issued_ahead_ms: Option<u64>,
     },
     /// The grants that a bucket, or its last successor, had when it was deleted:
     /// `Option<Vec<GrantEntry>>`.

@@ -125,6 +125,8 @@ pub struct Restore<'a> {
     restricted_keys: Vec<KeyEntry>,
     /// The time of the repository's newest backup. A clock that shows less may be behind.
     newest_backup: BackupTime,
+    /// See [`Catalog::issued_ahead_ms`].
+    issued_ahead_ms: Option<u64>,
     /// See [`BackupHistory`].
     marker_keys: Option<MarkerKeys>,
     history: ClusterHistory,
@@ -196,6 +198,7 @@ impl<'a> Restore<'a> {
                     keys: Vec::new(),
                     restricted_keys: Vec::new(),
                     newest_backup,
+                    issued_ahead_ms: catalog.issued_ahead_ms,
                     marker_keys: catalog.marker_keys.clone(),
                     history: ClusterHistory {
                         current: backup.body.current_history.clone(),
@@ -256,6 +259,7 @@ impl<'a> Restore<'a> {
                     .ask::<bool>(Request::RestrictKey {
                         key: key.clone(),
                         newest_backup_ms: self.newest_backup.0,
+                        issued_ahead_ms: self.issued_ahead_ms,
                     })
                     .await?;
             }

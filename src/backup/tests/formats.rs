@@ -123,7 +123,7 @@ fn what_is_stored_has_fixed_bytes() {
     }];
     let golden = format!(
         "01{bucket} 010161 01016b016c 01016b01000001047030303100 010500 010001012a00000000 00 01016b016e010173000101 \
-         00000106 00 00"
+         00000106 00 00 00"
     );
     assert_eq!(
         hex::encode(encode(&Catalog {
