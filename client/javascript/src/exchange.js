@@ -166,6 +166,7 @@ const ADVICE = {
   address: 'check the host and the port, and that the node runs',
   certificate: 'its certificate is not trusted. Check the host name, and give an authority of ' +
     `your own in ${globalThis.Deno ? 'DENO_CERT' : 'NODE_EXTRA_CA_CERTS'}`,
+  files: 'this program has too many open files: raise `ulimit -n`',
   noTls: 'the port does not speak TLS, so use http:// or k2v://',
   tls: 'the port seems to expect TLS, so use https:// or k2vs://',
 }
@@ -184,6 +185,7 @@ function adviceIfUnsent(error, { protocol, hasAnswered }) {
     if (text.includes('invalid peer certificate')) return ADVICE.certificate
     return text.includes('corrupt message') ? ADVICE.noTls : ADVICE.address
   }
+  if (errors.every(isConnecting) && code === 'EMFILE') return ADVICE.files
   if (errors.every(isConnecting) || /^bad port$|before secure TLS/.test(message)) {
     return ADVICE.address
   }

@@ -1,6 +1,7 @@
 """Sends one call: chooses the endpoint, signs, classifies failures, and repeats what may be repeated."""
 
 import enum
+import errno
 import hashlib
 import json
 import logging
@@ -593,6 +594,8 @@ def _unsent(endpoint: Endpoint, error: OSError) -> Unavailable:
         advice = "its certificate is not trusted. Check the host name, and give an authority of your own in `tls`"
     elif getattr(error, "reason", None) in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
         advice = "the port does not speak TLS, so use http:// or k2v://"
+    elif error.errno == errno.EMFILE:
+        advice = "this program has too many open files: raise `ulimit -n`, or make fewer calls at once"
     else:
         advice = "check the host and the port, and that the node runs"
     return Unavailable(f"nothing was sent to {endpoint.origin}: {advice} ({error!r})")
