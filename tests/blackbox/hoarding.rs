@@ -140,6 +140,19 @@ fn a_watch_of_many_partitions_counts_as_many_polls() {
 }
 
 #[test]
+fn a_watch_of_a_bucket_with_a_long_id_counts_as_several_polls() {
+    let admitted = |id_bytes| {
+        let node = Node::dev_in(Home::new(), &[("TROUPE_CONNECTIONS_MAX", "64")]);
+        let eve = user(&node.client().once(), "eve");
+        let id = "a".repeat(id_bytes);
+        let watch = |_| try_watch(&eve, &[("last_event_id", &id)]);
+        let watches: Vec<_> = (0..64).map_while(watch).collect();
+        watches.len()
+    };
+    assert_eq!(admitted(17 << 10), admitted(1) / 2);
+}
+
+#[test]
 fn a_stuck_answer_and_an_unfinished_body_end_with_their_credentials() {
     let node = Node::fresh(&[("TROUPE_VALUE_BYTES_MAX", "8MiB")]);
     let app = node.client().once();

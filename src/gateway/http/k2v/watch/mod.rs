@@ -59,11 +59,12 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         }
         let prefix = request.grant.partition_prefix(asked)?;
         request.count(None);
+        let share = request.grant.weigh(last_id.len() / UNCOUNTED_BYTES_MAX)?;
         let response = match BucketEvents::resume(service, request, prefix, last_id).await {
             Ok(source) => stream::respond(service, request, source),
             Err(error) => stream::fail(request, &error),
         };
-        return Ok(Outcome::Now(response));
+        return Ok(Outcome::Now(share.into_iter().fold(response, hold)));
     };
 
     let partitions: Vec<Partition> = keys
