@@ -525,6 +525,10 @@ impl RunState<'_> {
         if !contents.is_whole {
             catalog.narrow_secrets_to(ids);
         }
+        // These keys serve all buckets, and a forged stamp signs all users out.
+        if !self.run.options.buckets.is_empty() {
+            catalog.marker_keys = None;
+        }
         catalog.past_history = history.past;
         let followed = contents.buckets.keys().map(|id| self.followed(*id));
         let mut body = ManifestBody {

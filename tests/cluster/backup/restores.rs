@@ -108,6 +108,7 @@ fn an_encrypted_backup_of_four_nodes_brings_everything_back_on_one() {
 #[test]
 fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_more() {
     let old = Node::dev();
+    let bucket = &old.bucket;
     let repository = Repository::folder();
     let queries = [("partitions", r#"["p0"]"#), ("prefix", "p")];
     let cursors = || {
@@ -122,6 +123,11 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
     fill(&old.client(), "p", 2, 1, 4);
     let before = cursors();
     repository.run(&old.cli, "create --plain-secrets");
+    let of_one_bucket = Repository::folder();
+    of_one_bucket.run(
+        &old.cli,
+        &format!("create --plain-secrets --bucket {bucket}"),
+    );
     let token = old.client().write("p0", "late", None, "v").token;
     let after = cursors();
 
@@ -131,7 +137,7 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
     let restore = |options: &str| {
         repository.run(
             &new.cli,
-            &format!("restore --bucket {BUCKET} --yes {options}"),
+            &format!("restore --bucket {bucket} --yes {options}"),
         );
     };
     let check = |(ids, poll): &([String; 2], Value), reason: &str, code: &str| {
@@ -151,6 +157,15 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
     restore("");
     check(&before, "lost", "InvalidRequest");
 
+    // This backup lacks the key that opens stamps.
+    of_one_bucket.run(
+        &new.cli,
+        &format!("restore --bucket {bucket} --yes --mode replace"),
+    );
+    check(&before, "lost", "InvalidRequest");
+
+    // A restore that finds nothing to write stores no origin either.
+    client.write("p0", "0", None, "other");
     restore("--mode replace");
     check(&before, "expired", "SeenMarkerExpired");
     check(&after, "lost", "SeenMarkerLost");
