@@ -140,6 +140,7 @@ without_fourth_node() {
     local others
     follow without-fourth-node
     [[ $(on node1 troupe health) =~ Storage\ nodes\ up:?\ +3\ of\ 3 ]] || fail "node4 still has a role"
+    ! docker volume ls --quiet --filter "name=$name-" | grep node4 || fail "a later fourth node would start with the old store"
     expect_item plum blue
 
     others=$(started)
