@@ -297,6 +297,12 @@ impl Plan {
             plan.episodes.push(episode);
         }
         plan.keep_awake_while_behind();
+
+        // Replicas judge a marker by its date, so the delay must be far longer than the clocks'
+        // errors. Otherwise the marker of a device that was away can look new.
+        if plan.workloads.contains(&Workload::Followers) && plan.clock_spread_ms() > 0 {
+            plan.tombstone_delay_ms = TOMBSTONE_DELAY_MS_DEFAULT;
+        }
         plan
     }
 
