@@ -15,7 +15,7 @@ pub(super) fn begins_request(byte: u8) -> bool {
 pub(super) fn refusal(region: &str, path: &str) -> HttpResponse {
     HttpResponse::BadRequest().force_close().json(json!({
         "code": "InvalidRequest",
-        "message": "this port needs TLS, so nothing was done: use https:// instead of http://",
+        "message": "this port needs TLS, so nothing was done: use https:// or k2vs://",
         "region": region,
         "path": path,
         "requestId": current_correlation_id().map(|id| id.to_string()),
