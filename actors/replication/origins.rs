@@ -133,7 +133,8 @@ impl Replicas {
         let restored = stamp.await.map_err(unread)?.read;
 
         let (partition, key) = item_of(bucket);
-        let earlier = self.read_item(&partition, &key, usize::MAX, |item| item.token_context());
+        let context_of = |item: &Item<'_>| item.token_context();
+        let earlier = self.read_item(&partition, &key, usize::MAX, context_of);
         let (context, _) = earlier.await.map_err(unread)?;
 
         let shard = partition.shard();

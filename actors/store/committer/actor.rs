@@ -82,7 +82,7 @@ impl CommitterActor {
                 // `ContextFut::poll` in actix.
                 let flush = actix::fut::ready(());
                 ctx.spawn(flush.map(|(), committer: &mut CommitterActor, ctx| {
-                    committer.step(Event::Flush, ctx)
+                    committer.step(Event::Flush, ctx);
                 }));
                 None
             }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! writers ─── Batch ───▶ mailbox ──▶ pending ── one transaction, one fsync ──▶ disk
-//!    ▲        + CommitterPermit                              │
+//!    ▲        + CommitterPermit                         │
 //!    └───────────────────── Persisted ──────────────────┘
 //! ```
 //!

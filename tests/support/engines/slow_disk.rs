@@ -38,7 +38,7 @@ impl Gate {
                 group.into_iter().for_each(|batches| {
                     gate.committer
                         .try_send(batches)
-                        .expect("the committer runs")
+                        .expect("the committer runs");
                 });
                 if let Some(next) = gate.unflushed.take().filter(|next| !next.is_empty()) {
                     gate.flush(next, context);
@@ -91,7 +91,7 @@ impl Handler<PersistAll> for Gate {
         let pass = |gate: &mut Gate| {
             gate.committer
                 .try_send(batches)
-                .expect("the committer runs")
+                .expect("the committer runs");
         };
         match self.disk.resumes_at.get().filter(|at| *at > Instant::now()) {
             Some(at) => context.wait(

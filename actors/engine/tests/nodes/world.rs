@@ -135,12 +135,17 @@ impl World {
             .with_engine(|_| actix_rt::spawn(operator::move_shards(run, control, first, copies)));
 
         self.run.is_moving.set(true);
-        self.wait(MINUTE_MS, Promise::CallsAreServed, |world| {
+        let moving = |world: &World| {
             let has_moved = |engine: &_| operator::has_moved_to(engine, version);
             let mut machines = world.machines.iter();
             let late = machines.position(|it| it.with_engine(has_moved) != Some(true))?;
             Some(format!("node {late}: shards are moving"))
-        })?;
+        };
+        self.wait(MINUTE_MS, Promise::CallsAreServed, moving)?;
+
+        // A node publishes its deletions late, and a shard may not come back before they end.
+        self.pass(2000)?;
+        self.wait(MINUTE_MS, Promise::CallsAreServed, moving)?;
         self.run.is_moving.set(false);
         Some(())
     }

@@ -155,7 +155,7 @@ fn any_one_flipped_bit_of_a_record_is_corrected() {
     let records = |disk: Disk| {
         let mut records = Vec::new();
         Journal::replay(disk, HEADER, known(Lsn::default(), 1), |bytes, _| {
-            records.push(bytes)
+            records.push(bytes);
         })
         .unwrap();
         records
