@@ -75,6 +75,9 @@ impl<'s> Contestant<'s> {
                 self.protocol(),
                 self.render(batches.into_iter()).into_iter(),
             );
+            if matches!(self.api, Api::Etcd { .. }) {
+                etcd::drop_read_buffer(self.server.address);
+            }
             self.server.await_quiet(QUIET_LENGTHS_MAX * options.seconds);
         }
     }

@@ -25,6 +25,7 @@ pub(crate) const CHANNELS: [(&str, usize); 4] = [
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
+const HASH: &str = "/etcdserverpb.Maintenance/Hash";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// The numbers of fields in etcd's `rpc.proto`.
@@ -136,6 +137,15 @@ pub(crate) fn request(namespace: usize, operation: &Operation, value: &[u8]) -> 
         Operation::Replace(_) | Operation::PollItem(_) | Operation::PollRange(_) => {
             unreachable!("etcd runs only the compared workloads")
         }
+    }
+}
+
+/// etcd 3.4 copies a buffer for each read, and storing batches makes that buffer large. It is dropped
+/// at the second commit after the last write, and asking for the store's hash forces a commit.
+pub(crate) fn drop_read_buffer(member: SocketAddr) {
+    for _ in 0..2 {
+        let hash = Message::default().into_request(HASH);
+        ask(member, Protocol::Grpc { channels: 1 }, &hash).expect("etcd hashes its store");
     }
 }
 

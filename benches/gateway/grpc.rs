@@ -9,7 +9,11 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Request, Uri, header};
 use std::error::Error;
 use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedWriteHalf;
 
 /// So large that flow control never holds an answer back.
 const WINDOW_BYTES: u32 = 1 << 30;
@@ -22,13 +26,18 @@ pub(crate) struct Channel(SendRequest<Bytes>);
 #[derive(Default)]
 pub(crate) struct Message(Vec<u8>);
 
+/// Hides that a socket takes vectored writes. With those, h2 spends a system call on each body of
+/// 256 bytes or more. Without them it sends all ready calls at once, as etcd's own client does.
+struct Unvectored(OwnedWriteHalf);
+
 impl Channel {
     /// Spawns the task that serves the connection until all clones are dropped.
     pub(crate) async fn open(stream: TcpStream) -> io::Result<Channel> {
+        let (reader, writer) = stream.into_split();
         let (sender, connection) = h2::client::Builder::new()
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
-            .handshake(stream)
+            .handshake(tokio::io::join(reader, Unvectored(writer)))
             .await
             .map_err(io::Error::other)?;
         tokio::spawn(connection);
@@ -104,5 +113,23 @@ impl Message {
     fn varint(self, number: usize) -> Message {
         // Postcard's integers are LEB128 too.
         Message(postcard::to_extend(&number, self.0).expect("a vector grows"))
+    }
+}
+
+impl AsyncWrite for Unvectored {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }
