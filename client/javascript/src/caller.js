@@ -52,6 +52,8 @@ export class Caller {
   #clockOffsetMs = 0
   /** Once a node has answered, a refused connection is an outage, and not a wrong address. */
   #knowsCluster = false
+  /** When a node last answered. */
+  #servedAt = -Infinity
   #line = new Line()
   /** For calls that renew or end a lease, which could run out behind a burst of other calls. */
   #leaseLine = new Line()
@@ -165,12 +167,22 @@ export class Caller {
     // Before the first `await`, after which a browser has lost the caller's context.
     const call = { ...original, traceparent: this.#traceparent?.() }
     const line = this.#lineOf(call)
-    await line?.enter(call, { signal: call.signal })
+    const queuedAt = performance.now()
+    const hasWaited = await line?.enter(call, { signal: call.signal })
     try {
+      // Otherwise the line would grow throughout an outage, and send stale writes after it.
+      const silenceMs = performance.now() - Math.max(queuedAt, this.#servedAt)
+      if (hasWaited && silenceMs > this.#deadlineMs(call)) {
+        throw new Unavailable('nothing was sent: no node has answered the calls before this one')
+      }
       return await this.#repeat(call, attempt)
     } finally {
       line?.leave(call)
     }
+  }
+
+  #deadlineMs(call) {
+    return (call.deadlineSeconds ?? this.#deadlineSeconds) * 1000
   }
 
   /** A call that waits for a change has none, because it would keep the others out. */
@@ -187,7 +199,7 @@ export class Caller {
       ...call.withId?.(`${this.now().getTime()}-${randomName()}`),
     })
     let request = newRequest()
-    const deadlineMs = (call.deadlineSeconds ?? this.#deadlineSeconds) * 1000
+    const deadlineMs = this.#deadlineMs(call)
     const attempts = new Attempts(request, this.#timeoutMs, deadlineMs)
     prolongers.get(call.signal)?.(uploadMs(request))
     await this.#survey(call.signal)
@@ -263,6 +275,7 @@ export class Caller {
 
   /** Learns from an answer that is known to be a node's. */
   #noteNode(headers) {
+    this.#servedAt = performance.now()
     this.#knowsCluster = true
     const skew = Date.parse(headers.get('date')) - this.now()
     if (Math.abs(skew) > CLOCK_SKEW_MAX_MS) this.#clockOffsetMs += skew

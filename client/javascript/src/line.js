@@ -8,16 +8,16 @@ export class Line {
   #retries = new Set()
   #newcomers = new Set()
 
-  /** Waits until `ticket`, any object that stands for the call, is admitted. */
+  /** Admits `ticket`, any object that stands for the call. Resolves to whether it had to wait. */
   enter(ticket, { signal, isRetry }) {
     const waiters = isRetry ? this.#retries : this.#newcomers
     return new Promise((resolve, reject) => {
       signal?.throwIfAborted()
       const admit = () => {
-        waiters.delete(admit)
+        const hasWaited = waiters.delete(admit)
         signal?.removeEventListener('abort', abort)
         this.#admitted.add(ticket)
-        resolve()
+        resolve(hasWaited)
       }
       const abort = () => {
         waiters.delete(admit)

@@ -491,3 +491,20 @@ test('a Unix time is not a duration', () =>
       )
     }
   }))
+
+test('a call that has waited in line for its deadline during an outage is not sent', async () => {
+  const lastOfBurst = async (bucket) => {
+    const reads = Array.from({ length: 101 }, () => bucket.partition('p').get('k'))
+    return (await Promise.allSettled(reads)).at(-1)
+  }
+  let sent = 0
+  const silent = async () => {
+    if (sent++ < 100) await new Promise((resolve) => setTimeout(resolve, 1100))
+    return new Response('', { status: 400 })
+  }
+  await answeredBy(silent, async (bucket) => {
+    const { reason } = await lastOfBurst(bucket)
+    assert(reason instanceof Unavailable)
+    assert.match(reason.message, /^nothing was sent: no node has answered/)
+  }, { endpoints: 'http://one', deadlineSeconds: 1 })
+})
