@@ -50,8 +50,7 @@ export class Notebook {
   }
 
   addNote() {
-    // Ids sort by the time of their creation.
-    const card = this.#addCard(`${Date.now()}-${crypto.randomUUID().slice(0, 8)}`)
+    const card = this.#addCard(newId())
     card.element.querySelector('input').focus()
     this.#save(card)
   }
@@ -89,9 +88,16 @@ export class Notebook {
     card.show(merged, { isDamaged, isUnsent: item.isUnsent })
 
     // A faster device may be able to read the rest, so only the user discards it.
-    const shouldWrite = isDamaged ? discardUnreadable : edits > 0
-    if (!shouldWrite) return
-    if (!(await this.#replace(item, merged))) return this.#schedule(id)
+    if (edits === 0 && !(isDamaged && discardUnreadable)) return
+    if (isDamaged && !discardUnreadable) {
+      // What was typed before the damage showed must reach the disk, so it becomes a second note.
+      await this.copy.set(card.spareId, merged)
+    } else if (!(await this.#replace(item, merged))) {
+      return this.#schedule(id)
+    } else {
+      // The user may edit the second note, so a later damage must not overwrite it.
+      card.spareId = newId()
+    }
     card.unsavedEdits -= edits
     this.error = undefined
   }
@@ -149,6 +155,8 @@ class Card {
   element = document.getElementById('note').content.firstElementChild.cloneNode(true)
   /** The number of edits that are not on the disk yet. */
   unsavedEdits = 0
+  /** Where its edits go while its own item is damaged. */
+  spareId = newId()
   #doc = new Y.Doc()
   #fields
 
@@ -180,6 +188,11 @@ class Card {
     Y.applyUpdate(this.#doc, value)
     this.#fields.forEach((field, at) => field.redraw(selections[at]))
   }
+}
+
+/** Ids sort by the time of their creation. */
+function newId() {
+  return `${Date.now()}-${crypto.randomUUID().slice(0, 8)}`
 }
 
 /** Takes the stored values one by one, so that an unreadable one does not hide its siblings. */

@@ -41,6 +41,7 @@ def main(kind: str, folder: str, screenshots: str | None = None) -> None:
         attacks.a_share_opens_nothing_else(site, bob)
         if kind == "compose":
             attacks.a_damaged_value_can_be_discarded(ann, bob)
+            attacks.text_that_is_typed_into_a_damaged_note_is_saved(ann, bob)
             attacks.a_costly_value_is_given_up(ann, bob)
         else:
             stories.a_developer_sees_edited_files(site, ann)

@@ -5,7 +5,7 @@ import json
 from playwright.sync_api import Page, expect
 
 from .sites import Site
-from .stories import HOME, KEEP_CREDENTIALS, READ, card, status, text
+from .stories import HOME, KEEP_CREDENTIALS, READ, card, confirm, status, text, write
 
 STORE = "([id, bytes]) => kept.partition('notebooks/ann/Home/notes').set(id, new Uint8Array(bytes))"
 # Yjs updates by the client 1.
@@ -67,6 +67,28 @@ def a_share_opens_nothing_else(site: Site, bob: Page) -> None:
 def a_damaged_value_can_be_discarded(ann: Page, bob: Page) -> None:
     for name, value in DAMAGED.items():
         store_and_discard(ann, bob, name, value)
+
+
+def text_that_is_typed_into_a_damaged_note_is_saved(ann: Page, bob: Page) -> None:
+    cards = ann.locator("article")
+    count = cards.count()
+    write(ann, "Hit", "a")
+    method = ann.context.new_cdp_session(ann)
+    method.send("Input.imeSetComposition", {"text": "b", "selectionStart": 1, "selectionEnd": 1})
+    expect(text(bob, 0)).to_have_value("ab")
+
+    # A note stays editable during a composition. The next note shows that the damage has arrived.
+    bob.evaluate(STORE, [card(ann, 0).get_attribute("data-id"), list(DAMAGED["cut short"])])
+    write(bob, "Later", "x")
+    expect(text(ann, 0)).to_have_value("x")
+    method.send("Input.insertText", {"text": "bc"})
+    expect(bob.locator("article")).to_have_count(count + 3)
+    assert "abc" in [text(bob, at).input_value() for at in range(3)]
+
+    for left in (2, 1, 0):
+        confirm(card(ann, 0).locator(".delete"))
+        expect(cards).to_have_count(count + left)
+    expect(bob.locator("article")).to_have_count(count)
 
 
 def a_costly_value_is_given_up(ann: Page, bob: Page) -> None:
