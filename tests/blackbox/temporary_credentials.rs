@@ -154,7 +154,8 @@ fn the_admin_api_takes_no_temporary_credentials() {
     let user = delegate(&node.client(), &json!({}));
     let admin = Client::new(node.admin_addr(), user.credentials.clone(), "");
     let request = || Request::new("GET", "/v2/ListKeys", "").with("host", "node");
-    admin.exchange(&user.sign(request())).expect(403);
+    // A signature for K2V reaches no call: its client is told that the port is wrong.
+    admin.exchange(&user.sign(request())).expect(404);
     for token in [
         &user.credentials.secret,
         user.session_token.as_ref().unwrap(),

@@ -638,6 +638,8 @@ fn a_move_just_after_a_clock_was_set_back_revives_no_credentials() {
     old.cluster.wait_until_served(0);
     let issued = now_ms() + 3 * 60_000;
     old.jump(0, "+0");
+    // Otherwise the backup's own date is ahead, which also protects.
+    old.trust(0);
 
     let home = Home::new();
     let repository = home.path().join("repository").display().to_string();
