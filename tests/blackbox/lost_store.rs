@@ -17,7 +17,7 @@ fn a_store_that_is_gone_is_neither_made_anew_nor_mapped() {
     let home = node.stop();
     let store = home.path().join("node/store");
     let aside = home.path().join("aside");
-    let data = store.join("lane-0-of-1/data.mdb");
+    let data = store.join("db/data.mdb");
     let image = fs::read(&data).unwrap();
 
     for bytes in [8192, 0] {
@@ -29,7 +29,7 @@ fn a_store_that_is_gone_is_neither_made_anew_nor_mapped() {
             .unwrap();
         let said = refusal(&home);
         assert!(
-            said.contains("lane-0-of-1: `data.mdb`") && said.contains("Restore it"),
+            said.contains("store/db: `data.mdb`") && said.contains("Restore it"),
             "{said}"
         );
         assert_eq!(fs::metadata(&data).unwrap().len(), bytes);

@@ -132,7 +132,7 @@ fn a_compacted_store_is_shorter_after_a_restart_and_holds_the_same() {
     }
     let home = node.stop();
     let length = |home: &Home| {
-        std::fs::metadata(home.path().join("node/store/lane-0-of-1/data.mdb"))
+        std::fs::metadata(home.path().join("node/store/db/data.mdb"))
             .unwrap()
             .len()
     };

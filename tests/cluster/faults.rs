@@ -55,7 +55,7 @@ fn a_whole_disk_that_goes_back_to_a_clean_stop_costs_no_acknowledged_write() {
     std::fs::remove_dir_all(&meta).unwrap();
     std::fs::rename(&image, &meta).unwrap();
     let [data, witness] =
-        ["data.mdb", "closed-cleanly"].map(|name| meta.join("store/lane-0-of-1").join(name));
+        ["data.mdb", "closed-cleanly"].map(|name| meta.join("store/db").join(name));
     let data = data.metadata().unwrap();
     let nonce = std::fs::read(&witness).unwrap();
     let changed_ns = i128::from(data.ctime()) * 1_000_000_000 + i128::from(data.ctime_nsec());

@@ -170,7 +170,7 @@ impl Upgrade {
     }
 
     fn check_no_way_back(&mut self, at: usize) -> Result<(), String> {
-        let store = self.arena.meta(at).join("store/lane-0-of-1");
+        let store = self.arena.meta(at).join("store/db");
         let files = || {
             ["data.mdb", "journal"]
                 .map(|name| fs::read(store.join(name)).expect("a file of the store"))

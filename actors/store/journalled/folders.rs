@@ -33,7 +33,7 @@ pub struct StoreOptions {
 const FOLDER: &str = "store";
 
 /// The folder of the store's files, inside [`FOLDER`].
-const FILES: &str = "lane-0-of-1";
+const FILES: &str = "db";
 
 /// A file next to [`FOLDER`], written once the store exists. With it a missing store is lost;
 /// without it the store was never finished.

@@ -94,7 +94,7 @@ fn a_damaged_row_of_the_control_plane_is_not_copied() {
 fn a_keyspace_whose_name_is_damaged_is_not_replaced_by_an_empty_one() {
     let home = tempfile::tempdir().unwrap();
     drop(written(home.path()));
-    let path = home.path().join("store/lane-0-of-1/data.mdb");
+    let path = home.path().join("store/db/data.mdb");
     let mut data = fs::read(&path).unwrap();
     for at in 0..data.len() {
         if data[at..].starts_with(b"items") {

@@ -99,7 +99,7 @@ fn a_copy_that_was_cut_short_is_never_taken_for_a_store() {
     );
 
     // The copy ended before it created the folder of the files.
-    std::fs::remove_dir_all(copy.join("store/lane-0-of-1")).unwrap();
+    std::fs::remove_dir_all(copy.join("store/db")).unwrap();
     let refused = open(&copy, 2).unwrap_err();
     assert!(matches!(refused, OpenError::Lost { .. }), "{refused}");
 }

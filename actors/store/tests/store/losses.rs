@@ -49,7 +49,7 @@ fn truncate(file: &Path, bytes: u64) {
 #[test]
 fn a_store_file_that_is_missing_or_empty_is_refused() {
     let home = stopped_node();
-    let data = home.path().join("store/lane-0-of-1/data.mdb");
+    let data = home.path().join("store/db/data.mdb");
     truncate(&data, 0);
     refusal(home.path(), FileLoss::Empty);
     fs::remove_file(&data).unwrap();
@@ -60,7 +60,7 @@ fn a_store_file_that_is_missing_or_empty_is_refused() {
 #[test]
 fn a_store_whose_folder_was_emptied_or_removed_is_refused() {
     let home = stopped_node();
-    let folder = home.path().join("store/lane-0-of-1");
+    let folder = home.path().join("store/db");
     fs::remove_dir_all(&folder).unwrap();
     refusal(home.path(), FileLoss::Folder);
     fs::create_dir(&folder).unwrap();
@@ -137,7 +137,7 @@ fn a_store_file_that_was_cut_short_is_refused_before_it_is_mapped() {
 fn an_interrupted_first_start_is_resumed() {
     let home = stopped_node();
     fs::remove_file(home.path().join("has-store")).unwrap();
-    let folder = home.path().join("store/lane-0-of-1");
+    let folder = home.path().join("store/db");
     fs::remove_dir_all(&folder).unwrap();
     fs::create_dir(&folder).unwrap();
     for name in ["in-use", "lock.mdb", "data.mdb"] {
