@@ -1,5 +1,5 @@
-//! Tombstones are collected after a while. A follower that missed a collected tombstone must start
-//! over.
+//! Tombstones are collected after a while. A subscriber that missed a collected tombstone must
+//! start over.
 
 use serde_json::json;
 use troupe_harness::answers::sort_keys_of;
@@ -15,7 +15,7 @@ fn is_gone(node: &Node, pk: &str, sk: &str) -> Result<(), String> {
 }
 
 #[test]
-fn a_tombstone_is_collected_and_a_follower_that_missed_it_starts_over() {
+fn a_tombstone_is_collected_and_a_subscriber_that_missed_it_starts_over() {
     let node = Node::dev();
     let client = node.client();
     client.fill("pk", &["a", "b", "c"]);

@@ -92,12 +92,14 @@ fn warnings_and_audit_lines_carry_the_id_and_a_valid_traceparent() {
 fn the_error_that_ends_a_stream_names_its_request_and_is_logged() {
     let node = Node::dev();
     let ann = delegate(&node.client(), &json!({ "prefix": "u/ann/" }));
-    let mut follower = ann.watch(&[("prefix", "u/ann/")]);
-    follower.until("ready");
+    let mut subscriber = ann.watch(&[("prefix", "u/ann/")]);
+    subscriber.until("ready");
     node.client()
         .revoke(&json!({ "prefix": "u/ann/" }))
         .expect(204);
-    let error = std::iter::from_fn(|| follower.next_event()).last().unwrap();
+    let error = std::iter::from_fn(|| subscriber.next_event())
+        .last()
+        .unwrap();
     let line = logged(&node, error["requestId"].as_str().unwrap());
     assert!(
         line.contains("code=RevokedToken") && line.contains(r#"prefix="u/ann/""#),

@@ -10,14 +10,14 @@ use troupe_harness::{Client, Item, base64, page_items, rounds, shared_node, uniq
 const KEYS: usize = 500;
 const WRITERS: usize = 4;
 
-/// The latest state of each sort key that a follower has received.
+/// The latest state of each sort key that a subscriber has received.
 #[derive(Default)]
-struct Follower {
+struct Subscriber {
     shown: BTreeMap<String, Item>,
     marker: Value,
 }
 
-impl Follower {
+impl Subscriber {
     /// Polls once, and returns whether there were changes.
     fn ask(&mut self, client: &Client, pk: &str, range: &Value, timeout_s: u64) -> bool {
         let mut body = range.clone();
@@ -81,17 +81,17 @@ fn every_final_state_is_delivered_whatever_part_of_the_range_is_followed() {
         json!({ "prefix": "a/" }),
         json!({ "start": "b/0100", "end": "b/0400" }),
     ];
-    let mut followers: Vec<Follower> = ranges.iter().map(|_| Follower::default()).collect();
+    let mut subscribers: Vec<Subscriber> = ranges.iter().map(|_| Subscriber::default()).collect();
     thread::scope(|scope| {
-        for (follower, range) in followers.iter_mut().zip(&ranges) {
+        for (subscriber, range) in subscribers.iter_mut().zip(&ranges) {
             let client = client.clone();
             let pk = &pk;
             let is_over = &is_over;
             scope.spawn(move || {
                 while !is_over.load(Ordering::Acquire) {
-                    follower.ask(&client, pk, range, 1);
+                    subscriber.ask(&client, pk, range, 1);
                 }
-                follower.catch_up(&client, pk, range);
+                subscriber.catch_up(&client, pk, range);
             });
         }
         let writers: Vec<_> = (0..WRITERS)
@@ -110,15 +110,15 @@ fn every_final_state_is_delivered_whatever_part_of_the_range_is_followed() {
             .expect(200);
         is_over.store(true, Ordering::Release);
     });
-    for (follower, range) in followers.iter().zip(&ranges) {
+    for (subscriber, range) in subscribers.iter().zip(&ranges) {
         let mut query = range.clone();
         query["partitionKey"] = json!(pk);
         query["tombstones"] = json!(true);
         let truth: BTreeMap<_, _> = client.list(&query).into_iter().collect();
         assert!(!truth.is_empty());
-        assert_eq!(follower.shown.len(), truth.len(), "{range}");
+        assert_eq!(subscriber.shown.len(), truth.len(), "{range}");
         for (sk, item) in &truth {
-            assert_eq!(follower.shown.get(sk), Some(item), "{range}: {sk}");
+            assert_eq!(subscriber.shown.get(sk), Some(item), "{range}: {sk}");
         }
     }
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
-use troupe_harness::events::Follower;
+use troupe_harness::events::Subscriber;
 use troupe_harness::flood::{self, Windowless};
 use troupe_harness::tls::Signed;
 use troupe_harness::{Client, Connection, Home, Node, Request, check_error, wait_within};
@@ -32,11 +32,11 @@ fn leave_unread(node: &Node, request: &Request) -> Option<TcpStream> {
     status.ends_with(b"200").then_some(tcp)
 }
 
-fn try_watch(client: &Client, query: &[(&str, &str)]) -> Option<Follower> {
+fn try_watch(client: &Client, query: &[(&str, &str)]) -> Option<Subscriber> {
     let request = client.sign(client.watch_request(query));
-    let mut follower = Follower::try_open(Connection::open(client.addr).unwrap(), &request)?;
-    follower.until("ready");
-    Some(follower)
+    let mut subscriber = Subscriber::try_open(Connection::open(client.addr).unwrap(), &request)?;
+    subscriber.until("ready");
+    Some(subscriber)
 }
 
 /// Nested prefixes, so that all these users can read one partition.

@@ -7,7 +7,7 @@ use serde_json::json;
 use std::time::Duration;
 use troupe_harness::admin::{READ, WRITE};
 use troupe_harness::{
-    Client, Connection, Request, Signing, check_error, events::Follower, now_s, shared_node,
+    Client, Connection, Request, Signing, check_error, events::Subscriber, now_s, shared_node,
 };
 
 const OWN: &str = "u/ann/a";
@@ -175,11 +175,11 @@ fn a_watch_shows_no_other_partition_whichever_id_it_resumes_from() {
     let tenants = Tenants::new(&node);
     let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
     let [wide, own] = [&tenants.master, &ann].map(|client| {
-        let mut follower = client.watch(&[]);
-        follower.until("ready");
+        let mut subscriber = client.watch(&[]);
+        subscriber.until("ready");
         tenants.master.put(OWN, "first", None, "x").expect(204);
-        follower.until("item u/ann/a/first");
-        follower.last_id.expect("a position")
+        subscriber.until("item u/ann/a/first");
+        subscriber.last_id.expect("a position")
     });
     tenants.master.put(OTHER, "secret", None, "x").expect(204);
     // The id of a wider stream, alone and behind the own one; a listing that is at "a".
@@ -192,10 +192,10 @@ fn a_watch_shows_no_other_partition_whichever_id_it_resumes_from() {
             .credentials
             .sign_as(ann.watch_request(&[]), &signing)
             .with("last-event-id", &id);
-        let mut follower = Follower::open(Connection::open(node.addr).unwrap(), &request);
-        let events = follower.until("ready");
+        let mut subscriber = Subscriber::open(Connection::open(node.addr).unwrap(), &request);
+        let events = subscriber.until("ready");
         assert!(
-            follower.copy.keys().all(|(pk, _)| pk.starts_with(ANN)),
+            subscriber.copy.keys().all(|(pk, _)| pk.starts_with(ANN)),
             "{id}: {events:?}"
         );
     }
@@ -211,24 +211,24 @@ fn a_watch_sends_nothing_that_was_written_after_its_credentials_expired() {
         let expires = now_s() + seconds;
         let user = delegate(&tenants.master, &json!({ "expires": expires }));
         let open = |query| {
-            Follower::try_open(
+            Subscriber::try_open(
                 Connection::open(node.addr).unwrap(),
                 &user.sign(user.watch_request(query)),
             )
         };
         Some((expires, [open(&[])?, open(&[("partitions", r#"["a"]"#)])?]))
     };
-    let (expires, followers) = (2..).find_map(open).unwrap();
+    let (expires, subscribers) = (2..).find_map(open).unwrap();
     while now_s() < expires {
         std::thread::sleep(Duration::from_millis(50));
     }
     tenants.master.put("a", "late", None, "x").expect(204);
-    for mut follower in followers {
+    for mut subscriber in subscribers {
         assert!(
-            !follower
+            !subscriber
                 .until("error ExpiredToken")
                 .contains(&"item a/late".to_owned())
         );
-        assert_eq!(follower.next_event(), None);
+        assert_eq!(subscriber.next_event(), None);
     }
 }

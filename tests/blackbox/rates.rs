@@ -185,13 +185,13 @@ fn a_stream_follows_the_present_rate_of_its_key_and_loses_nothing() {
     let tenants = Tenants::new(&node);
     let master = &tenants.master;
     let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
-    let mut follower = ann.watch(&[("partitions", r#"["u/ann/a"]"#)]);
-    follower.until("ready");
+    let mut subscriber = ann.watch(&[("partitions", r#"["u/ann/a"]"#)]);
+    subscriber.until("ready");
     limit_key(&tenants, &json!({ "bytesPerSecond": 1 })).expect(200);
     master.put(OWN, "large", None, vec![1; 300_000]).expect(204);
     wait_for_status("the watch uses the rate", 429, || probe(&ann, OWN));
     limit_key(&tenants, &json!({ "bytesPerSecond": null })).expect(200);
-    follower.until("item u/ann/a/large");
+    subscriber.until("item u/ann/a/large");
 
     let slow = delegate(master, &json!({ "prefix": ANN, "bytesPerSecond": 300_000 }));
     let query = json!([{ "partitionKey": OWN }]);

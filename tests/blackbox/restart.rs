@@ -95,7 +95,7 @@ fn an_idle_partition_is_not_shown_again_after_a_clean_restart() {
 }
 
 #[test]
-fn a_follower_through_many_restarts_sees_every_final_state() {
+fn a_subscriber_through_many_restarts_sees_every_final_state() {
     let mut node = Node::fresh(&[]);
     let mut marker = Value::Null;
     let mut shown = std::collections::BTreeMap::new();

@@ -32,8 +32,8 @@ fn a_revocation_ends_the_calls_urls_polls_and_watches_of_one_prefix() {
         .sign_as(ann.request("GET", None, &[]), &presigning(&ann));
     let polls = tenants.polls(&ann, OWN);
     wait_for_pollers(&node, 2);
-    let mut follower = ann.watch(&[]);
-    follower.until("ready");
+    let mut subscriber = ann.watch(&[]);
+    subscriber.until("ready");
 
     master.revoke(&json!({ "prefix": ANN })).expect(204);
     for client in spared.iter().chain([&user(master, ANN)]) {
@@ -51,7 +51,7 @@ fn a_revocation_ends_the_calls_urls_polls_and_watches_of_one_prefix() {
     {
         check_error(&answer, 403, "RevokedToken");
     }
-    follower.until("error RevokedToken");
+    subscriber.until("error RevokedToken");
     wait_for_text("action=RevokeCredentials result=ok", || node.log());
 }
 
@@ -161,7 +161,7 @@ fn a_node_that_starts_on_an_older_copy_of_its_store_refuses_the_credentials_from
 }
 
 #[test]
-fn a_follower_proves_a_rollback_in_place_and_users_are_signed_out_once() {
+fn a_subscriber_proves_a_rollback_in_place_and_users_are_signed_out_once() {
     let read = |node: &Node, issued: u64| {
         let policy = json!({ "prefix": ANN, "issued": issued });
         delegate(&node.client(), &policy).get(OWN, "sk").settled()

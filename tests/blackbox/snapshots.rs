@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use troupe_harness::events::Follower;
+use troupe_harness::events::Subscriber;
 use troupe_harness::{Home, Node, check_error, wait_for_text, wait_until};
 
 /// Runs `troupe meta snapshot` and returns the snapshot's path.
@@ -80,7 +80,7 @@ fn a_snapshot_under_writes_is_what_the_node_had_at_one_moment() {
 }
 
 #[test]
-fn followers_start_over_after_a_restore_and_carry_on_after_a_crash() {
+fn subscribers_start_over_after_a_restore_and_carry_on_after_a_crash() {
     let node = Node::dev();
     let client = node.client();
     let old = client.write("pk", "changed", None, "old");
@@ -98,17 +98,17 @@ fn followers_start_over_after_a_restore_and_carry_on_after_a_crash() {
     let before = resumed(&node);
     let queries: [&[(&str, &str)]; 2] = [&[("partitions", r#"["pk"]"#)], &[]];
     let ids = queries.map(|query| {
-        let mut follower = client.watch(query);
-        follower.until("ready");
-        follower.last_id.unwrap()
+        let mut subscriber = client.watch(query);
+        subscriber.until("ready");
+        subscriber.last_id.unwrap()
     });
     let reasons = |node: &Node| {
         let reasons = |(query, id): (&[(&str, &str)], &String)| {
-            let mut follower = node
+            let mut subscriber = node
                 .client()
                 .watch(&[query, &[("last_event_id", id.as_str())]].concat());
-            follower.until("ready");
-            follower.reasons.concat()
+            subscriber.until("ready");
+            subscriber.reasons.concat()
         };
         queries
             .into_iter()
@@ -151,14 +151,14 @@ fn followers_start_over_after_a_restore_and_carry_on_after_a_crash() {
 }
 
 #[test]
-fn a_restore_that_undoes_only_a_followers_own_write_is_reported_by_that_writes_stamp() {
+fn a_restore_that_undoes_only_a_subscribers_own_write_is_reported_by_that_writes_stamp() {
     let list = ("partitions", r#"["pk"]"#);
     let node = Node::dev();
     let client = node.client();
     client.write("pk", "old", None, "old");
-    let mut follower = client.watch(&[list]);
-    follower.until("ready");
-    let id = follower.last_id.unwrap();
+    let mut subscriber = client.watch(&[list]);
+    subscriber.until("ready");
+    let id = subscriber.last_id.unwrap();
     let snapshot = take(&node);
 
     let batch = json!([{ "pk": "pk", "sk": "own", "v": "" }]);
@@ -167,9 +167,9 @@ fn a_restore_that_undoes_only_a_followers_own_write_is_reported_by_that_writes_s
     let stamped = format!("{id}.{}", answer.header("x-troupe-stamp").unwrap());
 
     let is_lost = |node: &Node, id: &str| {
-        let mut follower = node.client().watch(&[list, ("last_event_id", id)]);
-        follower.until("ready");
-        follower.reasons == ["lost"]
+        let mut subscriber = node.client().watch(&[list, ("last_event_id", id)]);
+        subscriber.until("ready");
+        subscriber.reasons == ["lost"]
     };
     assert!(!is_lost(&node, &stamped));
 
@@ -199,26 +199,26 @@ fn a_rollback_of_another_users_write_only_expires_an_idle_watch_and_is_a_finding
     let queries = [[("partitions", r#"["ann"]"#)], [("prefix", "ann")]];
     let node = Node::dev();
     node.client().write("ann", "note", None, "old");
-    let mut followers = queries.map(|query| node.client().watch(&query));
-    for follower in &mut followers {
-        follower.until("ready");
+    let mut subscribers = queries.map(|query| node.client().watch(&query));
+    for subscriber in &mut subscribers {
+        subscriber.until("ready");
     }
-    let resume = |node: &Node, (follower, query): (Follower, [_; 1])| {
-        let mut follower = follower.resume(&node.client(), &query, || {});
-        follower.until("ready");
-        (follower, query)
+    let resume = |node: &Node, (subscriber, query): (Subscriber, [_; 1])| {
+        let mut subscriber = subscriber.resume(&node.client(), &query, || {});
+        subscriber.until("ready");
+        (subscriber, query)
     };
 
     let snapshot = take(&node);
     node.client().write("bob", "note", None, "lost");
-    let idle = followers.into_iter().zip(queries);
+    let idle = subscribers.into_iter().zip(queries);
     let idle: Vec<_> = idle.map(|it| resume(&node, it)).collect();
 
     let home = node.kill();
     restore(&home, &snapshot);
     let node = Node::dev_in(home, &[]);
-    for follower in idle {
-        assert_eq!(resume(&node, follower).0.reasons, ["expired"]);
+    for subscriber in idle {
+        assert_eq!(resume(&node, subscriber).0.reasons, ["expired"]);
     }
     troupe_harness::wait_for_text("the store was rolled back", || {
         node.cli.try_run(&["alarms"]).text()

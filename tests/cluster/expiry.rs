@@ -202,7 +202,7 @@ fn a_lease_that_begins_after_a_jump_ends_in_time_and_older_values_stay() {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_follower_learns_of_the_values_that_end_during_a_sleep_and_after_it() {
+fn a_subscriber_learns_of_the_values_that_end_during_a_sleep_and_after_it() {
     let clocked = Clocked::start(1);
     let client = clocked.cluster.client(0);
     put(&client, "live", "ttl", TTL_S);
@@ -766,7 +766,7 @@ fn a_new_cluster_that_was_made_with_a_clock_ahead_locks_nobody_out() {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn followers_receive_the_values_that_a_clock_ahead_had_hidden() {
+fn subscribers_receive_the_values_that_a_clock_ahead_had_hidden() {
     let queries: [&[(&str, &str)]; 2] = [&[("partitions", r#"["pk"]"#)], &[]];
     for nodes in [1, 3] {
         let clocked = Clocked::start(nodes);
@@ -778,11 +778,11 @@ fn followers_receive_the_values_that_a_clock_ahead_had_hidden() {
         let client = clocked.cluster.client(0);
         wait_until_shown(&client, false);
         let listed = client.poll_range("pk", &json!({})).expect(200).json();
-        let followers = queries.map(|query| {
-            let mut follower = client.watch(query);
-            follower.until("ready");
-            assert!(follower.copy.is_empty());
-            (follower, query)
+        let subscribers = queries.map(|query| {
+            let mut subscriber = client.watch(query);
+            subscriber.until("ready");
+            assert!(subscriber.copy.is_empty());
+            (subscriber, query)
         });
 
         (0..nodes).for_each(|at| _ = clocked.set(at, "+0"));
@@ -797,11 +797,11 @@ fn followers_receive_the_values_that_a_clock_ahead_had_hidden() {
             json!([troupe_harness::base64("v")])
         );
 
-        for (follower, query) in followers {
-            let mut follower = follower.resume(&client, query, || ());
-            follower.until("ready");
-            assert_eq!(follower.copy, contents, "{nodes} nodes, {query:?}");
-            assert!(!follower.reasons.contains(&"lost".to_owned()));
+        for (subscriber, query) in subscribers {
+            let mut subscriber = subscriber.resume(&client, query, || ());
+            subscriber.until("ready");
+            assert_eq!(subscriber.copy, contents, "{nodes} nodes, {query:?}");
+            assert!(!subscriber.reasons.contains(&"lost".to_owned()));
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::membership::wait_until_settled;
 use serde_json::{Value, json};
 use troupe_harness::absence::{SHORT_TOMBSTONE_DELAY, measure};
-use troupe_harness::events::Follower;
+use troupe_harness::events::Subscriber;
 use troupe_harness::{Client, Cluster, base64};
 
 const QUERIES: [&[(&str, &str)]; 2] =
@@ -21,66 +21,71 @@ fn change(client: &Client, round: usize) {
         .expect(200);
 }
 
-fn check_follow(followers: &mut [Follower], client: &Client) {
+fn check_follow(subscribers: &mut [Subscriber], client: &Client) {
     let contents = client.contents();
-    for follower in followers {
-        follower.until_equal(&contents);
+    for subscriber in subscribers {
+        subscriber.until_equal(&contents);
         assert!(
-            !follower
+            !subscriber
                 .events
                 .iter()
                 .any(|event| event.starts_with("reset")),
             "{:?}",
-            follower.events
+            subscriber.events
         );
     }
 }
 
-fn resume(followers: [Follower; 2], client: &Client) -> [Follower; 2] {
+fn resume(subscribers: [Subscriber; 2], client: &Client) -> [Subscriber; 2] {
     let mut queries = QUERIES.into_iter();
-    followers.map(|follower| {
-        let mut follower = follower.resume(client, queries.next().unwrap(), || ());
-        follower.until("ready");
-        assert_eq!(follower.copy, client.contents(), "{:?}", follower.events);
-        follower
+    subscribers.map(|subscriber| {
+        let mut subscriber = subscriber.resume(client, queries.next().unwrap(), || ());
+        subscriber.until("ready");
+        assert_eq!(
+            subscriber.copy,
+            client.contents(),
+            "{:?}",
+            subscriber.events
+        );
+        subscriber
     })
 }
 
 #[test]
-fn followers_end_up_equal_to_the_store_without_starting_over_while_nodes_are_killed_in_turn() {
+fn subscribers_end_up_equal_to_the_store_without_starting_over_while_nodes_are_killed_in_turn() {
     let mut cluster = Cluster::start(3);
     cluster.wait_until_all_are_linked();
     change(&cluster.client(0), 0);
-    let mut followers = QUERIES.map(|query| cluster.client(0).watch(query));
-    for follower in &mut followers {
-        follower.until("ready");
-        follower.events.clear();
+    let mut subscribers = QUERIES.map(|query| cluster.client(0).watch(query));
+    for subscriber in &mut subscribers {
+        subscriber.until("ready");
+        subscriber.events.clear();
     }
     change(&cluster.client(1), 1);
-    check_follow(&mut followers, &cluster.client(2));
+    check_follow(&mut subscribers, &cluster.client(2));
 
     // The node that serves the streams dies.
     cluster.kill(0);
     change(&cluster.client(2), 2);
-    followers = resume(followers, &cluster.client(1));
-    check_follow(&mut followers, &cluster.client(2));
+    subscribers = resume(subscribers, &cluster.client(1));
+    check_follow(&mut subscribers, &cluster.client(2));
 
     // It returns with an empty change log, which the next streams take up.
     cluster.start_node(0);
     cluster.wait_until_served(0);
     cluster.wait_until_all_are_linked();
     cluster.wait_until_compared(0);
-    followers = resume(followers, &cluster.client(0));
+    subscribers = resume(subscribers, &cluster.client(0));
 
     // Another replica dies under the open streams.
     cluster.kill(2);
     change(&cluster.client(1), 3);
-    check_follow(&mut followers, &cluster.client(0));
+    check_follow(&mut subscribers, &cluster.client(0));
 
     // Without a quorum a stream ends with an error, and does not claim to be up to date.
     cluster.kill(1);
-    for follower in &mut followers {
-        follower.until("error ServiceUnavailable");
+    for subscriber in &mut subscribers {
+        subscriber.until("error ServiceUnavailable");
     }
 }
 
@@ -89,10 +94,10 @@ fn open_streams_follow_the_shards_to_a_node_that_replaces_another() {
     let mut cluster = Cluster::start(3);
     let client = cluster.client(0);
     change(&client, 0);
-    let mut followers = QUERIES.map(|query| client.watch(query));
-    followers
+    let mut subscribers = QUERIES.map(|query| client.watch(query));
+    subscribers
         .iter_mut()
-        .for_each(|follower| _ = follower.until("ready"));
+        .for_each(|subscriber| _ = subscriber.until("ready"));
     let fourth = cluster.add_node();
     cluster.command(0, &["layout", "remove", &cluster.members[1].id]);
     cluster.assign(&[fourth]);
@@ -103,9 +108,9 @@ fn open_streams_follow_the_shards_to_a_node_that_replaces_another() {
         cluster.kill(dying);
         change(&client, round);
         let contents = client.contents();
-        followers
+        subscribers
             .iter_mut()
-            .for_each(|follower| follower.until_equal(&contents));
+            .for_each(|subscriber| subscriber.until_equal(&contents));
     }
 }
 
@@ -138,32 +143,33 @@ fn a_device_catches_up_while_the_replicas_still_list_a_forgotten_deletion_as_a_r
 
 #[test]
 #[ignore = "slow: run `.ci/run`"]
-fn followers_are_told_of_a_loss_that_an_operator_accepts_and_of_a_new_cluster() {
+fn subscribers_are_told_of_a_loss_that_an_operator_accepts_and_of_a_new_cluster() {
     let mut cluster = Cluster::start(3);
     change(&cluster.client(0), 0);
-    let check_lost = |followers: [Follower; 2], client: &Client| {
-        let followers = resume(followers, client);
+    let check_lost = |subscribers: [Subscriber; 2], client: &Client| {
+        let subscribers = resume(subscribers, client);
         assert!(
-            followers
+            subscribers
                 .iter()
-                .all(|follower| follower.reasons.iter().any(|reason| reason == "lost"))
+                .all(|subscriber| subscriber.reasons.iter().any(|reason| reason == "lost"))
         );
     };
 
-    // Node 0 is the one that remains. If it had all that the followers have, nothing would be lost.
+    // Node 0 is the one that remains. If it had all that the subscribers have, nothing would be
+    // lost.
     let see_what_node_0_misses = |cluster: &mut Cluster, round| {
         (0..3).for_each(|at| cluster.wait_until_incarnation_is_persisted(at));
         cluster.stop(0);
         change(&cluster.client(1), round);
-        let mut followers = QUERIES.map(|query| cluster.client(1).watch(query));
-        for follower in &mut followers {
-            follower.until("ready");
+        let mut subscribers = QUERIES.map(|query| cluster.client(1).watch(query));
+        for subscriber in &mut subscribers {
+            subscriber.until("ready");
         }
         (1..3).for_each(|at| cluster.kill(at));
-        followers
+        subscribers
     };
 
-    let followers = see_what_node_0_misses(&mut cluster, 1);
+    let subscribers = see_what_node_0_misses(&mut cluster, 1);
     for at in [1, 2] {
         crate::faults::lose_disk(&cluster.home(at).path().join("meta"));
     }
@@ -183,11 +189,11 @@ fn followers_are_told_of_a_loss_that_an_operator_accepts_and_of_a_new_cluster() 
     // The next round stops node 0, so the other two must be a quorum in every shard.
     cluster.wait_until_all_are_linked();
     (0..3).for_each(|at| crate::faults::wait_until_whole(&cluster, at));
-    check_lost(followers, &cluster.client(0));
+    check_lost(subscribers, &cluster.client(0));
 
-    let followers = see_what_node_0_misses(&mut cluster, 2);
+    let subscribers = see_what_node_0_misses(&mut cluster, 2);
     crate::new_cluster::revive(&mut cluster, 0);
     cluster.start_node(0);
     cluster.wait_until_served(0);
-    check_lost(followers, &cluster.client(0));
+    check_lost(subscribers, &cluster.client(0));
 }

@@ -172,9 +172,9 @@ fn write_items(client: &Client, part: &str) {
 fn client_state(client: &Client, part: &str) -> Value {
     let pk = &format!("{part}/items");
     let event_id = |query: &[(&str, &str)]| {
-        let mut follower = client.watch(query);
-        follower.until("ready");
-        follower.last_id.unwrap()
+        let mut subscriber = client.watch(query);
+        subscriber.until("ready");
+        subscriber.last_id.unwrap()
     };
     let credentials = |prefix: &str| {
         let policy = json!({

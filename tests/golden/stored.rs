@@ -117,7 +117,7 @@ fn a_killed_node_starts_with_all_its_data_and_its_clients_carry_on() {
                     .read(&format!("{part}/tombstones"), "7")
                     .holds(&[None])
             );
-            check_followers(&client, pk, state);
+            check_subscribers(&client, pk, state);
             let [valid, revoked] = users(&client, state);
             valid.get(pk, "plain").expect(200);
             check_error(&valid.get("other", "plain"), 403, "AccessDenied");
@@ -145,7 +145,7 @@ fn a_killed_node_starts_with_all_its_data_and_its_clients_carry_on() {
     }
 }
 
-fn check_followers(client: &Client, pk: &str, state: &Value) {
+fn check_subscribers(client: &Client, pk: &str, state: &Value) {
     let changes = client
         .poll_range(pk, &json!({ "seenMarker": state["marker"] }))
         .expect(200)
@@ -173,8 +173,8 @@ fn check_followers(client: &Client, pk: &str, state: &Value) {
     );
 
     // The change log of a bucket ends with its process.
-    let mut follower = client.watch(&[("last_event_id", text(&state["bucketEventId"]))]);
-    assert_eq!(follower.until("ready")[0], "reset *");
+    let mut subscriber = client.watch(&[("last_event_id", text(&state["bucketEventId"]))]);
+    assert_eq!(subscriber.until("ready")[0], "reset *");
 }
 
 /// The clients of the valid and of the revoked temporary credentials.

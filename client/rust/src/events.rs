@@ -90,30 +90,30 @@ impl Prune {
 /// first polled.
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Events {
-    unstarted: Option<Follower>,
+    unstarted: Option<Subscriber>,
     started: BoxStream<'static, Result<Event, Error>>,
 }
 
 impl Events {
     /// Resumes from an [`Event::Cursor`].
     pub fn since(self, cursor: SeenMarker) -> Self {
-        self.with(|follower| follower.request.last_event_id = Some(cursor))
+        self.with(|subscriber| subscriber.request.last_event_id = Some(cursor))
     }
 
     /// For a list of partitions: an expired cursor brings only the changed items and
     /// [`Event::Prune`]s, and no reset.
     pub fn prune(self) -> Self {
-        self.with(|follower| follower.request.prune = true)
+        self.with(|subscriber| subscriber.request.prune = true)
     }
 
     /// Calls `callback` with each error that the stream retries.
     pub fn on_interruption(self, callback: impl FnMut(&Error) + Send + 'static) -> Self {
-        self.with(|follower| follower.on_interruption = Box::new(callback))
+        self.with(|subscriber| subscriber.on_interruption = Box::new(callback))
     }
 
-    fn with(mut self, set: impl FnOnce(&mut Follower)) -> Self {
-        if let Some(follower) = &mut self.unstarted {
-            set(follower);
+    fn with(mut self, set: impl FnOnce(&mut Subscriber)) -> Self {
+        if let Some(subscriber) = &mut self.unstarted {
+            set(subscriber);
         }
         self
     }
@@ -123,11 +123,11 @@ impl Stream for Events {
     type Item = Result<Event, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(follower) = self.unstarted.take() {
-            let next = |mut follower: Follower| async move {
-                Ok(Some((follower.next().await?, follower)))
+        if let Some(subscriber) = self.unstarted.take() {
+            let next = |mut subscriber: Subscriber| async move {
+                Ok(Some((subscriber.next().await?, subscriber)))
             };
-            self.started = stream::try_unfold(follower, next).boxed();
+            self.started = stream::try_unfold(subscriber, next).boxed();
         }
         self.started.poll_next_unpin(cx)
     }
@@ -145,7 +145,7 @@ impl Bucket {
     /// interrupted.
     pub fn watch(&self, pk: impl Into<String>, range: PollRange) -> Events {
         self.events(WireWatch::default())
-            .with(|follower| follower.polled = Some((pk.into(), range)))
+            .with(|subscriber| subscriber.polled = Some((pk.into(), range)))
     }
 
     /// Watches these partitions on one connection: first their content, then every change. It needs
@@ -193,7 +193,7 @@ impl Bucket {
     }
 
     fn events(&self, request: WireWatch) -> Events {
-        let follower = Follower {
+        let subscriber = Subscriber {
             bucket: self.clone(),
             request,
             connection: None,
@@ -205,14 +205,14 @@ impl Bucket {
             on_interruption: Box::new(|_| {}),
         };
         Events {
-            unstarted: Some(follower),
+            unstarted: Some(subscriber),
             started: stream::empty().boxed(),
         }
     }
 }
 
 /// A stream of events across its connections.
-struct Follower {
+struct Subscriber {
     bucket: Bucket,
     request: WireWatch,
     connection: Option<EventConnection>,
@@ -262,7 +262,7 @@ impl EventConnection {
     }
 }
 
-impl Follower {
+impl Subscriber {
     async fn next(&mut self) -> Result<Event, Error> {
         let mut throttle = Throttle::within(Duration::MAX);
         loop {

@@ -36,7 +36,7 @@ pub(super) struct ChangeWriter<'a> {
 }
 
 /// Where a run stands in the changes of one bucket.
-pub(super) struct Follower {
+pub(super) struct ChangeReader {
     bucket: BucketId,
     pub(super) positions: BTreeMap<NodeId, LogPosition>,
     /// Whether nothing has changed since a hold, so that no batch is stored in part.
@@ -121,11 +121,11 @@ impl<'a> ChangeWriter<'a> {
     }
 }
 
-impl Follower {
-    pub(super) fn new(bucket: BucketId) -> Follower {
+impl ChangeReader {
+    pub(super) fn new(bucket: BucketId) -> ChangeReader {
         let positions = BTreeMap::new();
         let next_hold = Instant::now();
-        Follower {
+        ChangeReader {
             bucket,
             positions,
             is_settled: false,
@@ -147,8 +147,8 @@ impl Follower {
         self.follow(cluster, writer, OBJECT_BYTES).await
     }
 
-    /// Like [`Follower::catch_up`], and the changes also include each acknowledged batch whole or
-    /// not at all.
+    /// Like [`ChangeReader::catch_up`], and the changes also include each acknowledged batch whole
+    /// or not at all.
     pub(super) async fn settle(
         &mut self,
         cluster: Cluster<'_>,

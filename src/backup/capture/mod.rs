@@ -28,7 +28,7 @@ use super::repository::names::{
 };
 use super::repository::order::PointInTime;
 use super::repository::{Repository, intact};
-use changes::{ChangeWriter, Follower};
+use changes::{ChangeReader, ChangeWriter};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -153,7 +153,7 @@ struct RunState<'a> {
 }
 
 struct BucketState {
-    follower: Follower,
+    reader: ChangeReader,
     /// The last scan that has ended.
     scan: Option<Scan>,
     /// Dropping it cancels the scan.
@@ -371,7 +371,7 @@ impl RunState<'_> {
         self.follow_time(now_ms).await?;
 
         let is_ready =
-            |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.follower.next_hold;
+            |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.reader.next_hold;
         // One bucket that cannot be followed must not cost the others their backups.
         let may_omit = !interval.is_zero() && self.all_settled.elapsed() > interval + OMIT_AFTER;
         let has_interval_passed = self
@@ -407,7 +407,7 @@ impl RunState<'_> {
             self.all_settled = began;
             self.buckets
                 .values_mut()
-                .for_each(|bucket| bucket.follower.setbacks = 0);
+                .for_each(|bucket| bucket.reader.setbacks = 0);
             if !self.is_scanning() {
                 self.run.leases.release(Purpose::Scan).await;
             }
@@ -475,7 +475,7 @@ impl RunState<'_> {
         for (id, bucket) in self
             .buckets
             .iter_mut()
-            .filter(|(_, bucket)| bucket.follower.setbacks > SETBACKS_MAX)
+            .filter(|(_, bucket)| bucket.reader.setbacks > SETBACKS_MAX)
         {
             let error = BackupError::Outpaced(
                 catalog
@@ -487,7 +487,7 @@ impl RunState<'_> {
                 return Err(error);
             }
             log::warn!("{error}");
-            bucket.follower.setbacks = 0;
+            bucket.reader.setbacks = 0;
         }
         Ok(())
     }
@@ -638,11 +638,11 @@ impl RunState<'_> {
 
     /// How far the changes of a bucket are stored.
     fn followed(&self, bucket: BucketId) -> Followed {
-        let follower = &self.buckets[&bucket].follower;
+        let reader = &self.buckets[&bucket].reader;
         Followed {
             changes: self.writer.next_number(bucket),
-            bytes: follower.bytes,
-            positions: follower.positions.clone(),
+            bytes: reader.bytes,
+            positions: reader.positions.clone(),
         }
     }
 
@@ -702,7 +702,7 @@ impl RunState<'_> {
                     .saturating_add(scan.items.saturating_mul(ITEM_BYTES_FIXED as u64));
                 scan.day != day
                     || scan.inherited.len() >= INHERITED_RUNS_MAX
-                    || bucket.follower.bytes > base_bytes.max(RESCAN_BYTES_MIN)
+                    || bucket.reader.bytes > base_bytes.max(RESCAN_BYTES_MIN)
             };
             bucket.scanning.is_none()
                 && bucket
@@ -714,7 +714,7 @@ impl RunState<'_> {
         let order = |(id, bucket): (&BucketId, &mut BucketState)| {
             let (done, scanning) = oneshot::channel();
             bucket.scanning = Some(scanning);
-            bucket.follower.bytes = 0;
+            bucket.reader.bytes = 0;
             let first_changes = self.writer.next_number(*id);
             ScanOrder {
                 bucket: *id,
@@ -733,23 +733,23 @@ impl RunState<'_> {
 impl BucketState {
     fn new(id: BucketId) -> BucketState {
         BucketState {
-            follower: Follower::new(id),
+            reader: ChangeReader::new(id),
             scan: None,
             scanning: None,
         }
     }
 
     fn resumed(bucket: BucketBackup<'_>, first_changes: u64) -> BucketState {
-        let mut follower = Follower::new(bucket.id);
-        follower.positions.clone_from(&bucket.followed.positions);
-        follower.bytes = bucket.followed.bytes.min(u64::MAX / 2);
+        let mut reader = ChangeReader::new(bucket.id);
+        reader.positions.clone_from(&bucket.followed.positions);
+        reader.bytes = bucket.followed.bytes.min(u64::MAX / 2);
         let scan = Scan {
             inherited: bucket.ranges().collect(),
             first_changes,
             ..*bucket.scan
         };
         BucketState {
-            follower,
+            reader,
             scan: Some(scan),
             scanning: None,
         }
@@ -774,18 +774,18 @@ impl BucketState {
         writer: &ChangeWriter<'_>,
         is_due: bool,
     ) -> Result<(bool, u64), BackupError> {
-        let gaps = self.follower.gaps;
-        let bytes = self.follower.bytes;
-        let follower = &mut self.follower;
+        let gaps = self.reader.gaps;
+        let bytes = self.reader.bytes;
+        let reader = &mut self.reader;
         let is_settled = if is_due {
-            follower.settle(cluster, writer).await?
+            reader.settle(cluster, writer).await?
         } else {
-            follower.catch_up(cluster, writer).await?
+            reader.catch_up(cluster, writer).await?
         };
-        if follower.gaps != gaps {
+        if reader.gaps != gaps {
             self.discard_scans();
         }
-        Ok((is_settled && is_due, self.follower.bytes - bytes))
+        Ok((is_settled && is_due, self.reader.bytes - bytes))
     }
 }
 

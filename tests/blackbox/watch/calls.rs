@@ -3,7 +3,7 @@
 use super::{LISTED, WHOLE};
 use crate::index::in_own_bucket;
 use serde_json::{Value, json};
-use troupe_harness::events::Follower;
+use troupe_harness::events::Subscriber;
 use troupe_harness::{Client, base64, check_error, shared_node};
 
 fn delete(client: &Client, pk: &str, sk: &str) {
@@ -19,12 +19,12 @@ fn a_stream_lists_the_present_items_and_then_sends_each_change_with_a_usable_tok
         let client = in_own_bucket(&node, "watched");
         client.fill("a", &["1", "deleted"]);
         delete(&client, "a", "deleted");
-        let mut follower = client.watch(query);
-        assert_eq!(follower.until("ready")[0], "reset *");
-        assert_eq!(follower.copy, client.contents());
+        let mut subscriber = client.watch(query);
+        assert_eq!(subscriber.until("ready")[0], "reset *");
+        assert_eq!(subscriber.copy, client.contents());
 
         client.put("b", "line\nbreak", None, "new").expect(204);
-        let item = std::iter::from_fn(|| follower.next_event())
+        let item = std::iter::from_fn(|| subscriber.next_event())
             .find(|item| item["pk"] == "b")
             .unwrap();
         assert_eq!(
@@ -38,7 +38,7 @@ fn a_stream_lists_the_present_items_and_then_sends_each_change_with_a_usable_tok
         let replaced = client.write("b", "line\nbreak", item["ct"].as_str(), "newer");
         assert!(replaced.holds(&[Some("newer")]));
         delete(&client, "a", "1");
-        follower.until_equal(&client.contents());
+        subscriber.until_equal(&client.contents());
     }
 }
 
@@ -54,19 +54,19 @@ fn a_stream_resumes_with_what_changed_meanwhile_also_in_new_and_emptied_partitio
             &keys.iter().map(String::as_str).collect::<Vec<_>>(),
         );
         client.fill("emptied", &["1"]);
-        let mut follower = client.watch(query);
-        follower.until("ready");
-        let mut follower = follower.resume(&client, query, || {
+        let mut subscriber = client.watch(query);
+        subscriber.until("ready");
+        let mut subscriber = subscriber.resume(&client, query, || {
             delete(&client, "emptied", "1");
             client.fill("new", &["2"]);
         });
-        let mut events = follower.until("ready");
+        let mut events = subscriber.until("ready");
         // A replica of a cluster that receives a write late reports it again.
         events.retain(|event| !(is_cluster && event.starts_with("item quiet/")));
         events.sort();
         events.dedup();
         assert_eq!(events, ["item emptied/1", "item new/2", "ready"]);
-        assert_eq!(follower.copy, client.contents());
+        assert_eq!(subscriber.copy, client.contents());
     }
 }
 
@@ -74,15 +74,15 @@ fn a_stream_resumes_with_what_changed_meanwhile_also_in_new_and_emptied_partitio
 fn a_value_arrives_with_its_time_of_expiry_and_is_then_reported_as_deleted() {
     let node = shared_node();
     let client = in_own_bucket(&node, "watched");
-    let followers = [LISTED, WHOLE].map(|query| client.watch(query));
-    let followers = followers.map(|mut follower| (follower.until("ready"), follower).1);
+    let subscribers = [LISTED, WHOLE].map(|query| client.watch(query));
+    let subscribers = subscribers.map(|mut subscriber| (subscriber.until("ready"), subscriber).1);
     let write = json!([
         { "pk": "a", "sk": "late", "v": "", "expires": 4_000_000_000_u64 },
         { "pk": "a", "sk": "soon", "v": "", "ttl": 1 },
     ]);
     client.insert_batch(&write).expect(204);
-    for mut follower in followers {
-        let mut items = std::iter::from_fn(|| follower.next_event());
+    for mut subscriber in subscribers {
+        let mut items = std::iter::from_fn(|| subscriber.next_event());
         assert_eq!(
             items.find(|item| item["sk"] == "late").unwrap()["expires"],
             json!([4_000_000_000_u64])
@@ -102,13 +102,13 @@ fn a_stream_shows_only_its_partitions_or_its_prefix() {
         ["u/ann/1", "u/anna"]
             .iter()
             .for_each(|pk| client.fill(pk, &["before"]));
-        let mut follower = client.watch(&query);
-        follower.until("ready");
+        let mut subscriber = client.watch(&query);
+        subscriber.until("ready");
         ["u/an", "u/ann/2"]
             .iter()
             .for_each(|pk| client.fill(pk, &["after"]));
-        follower.until("item u/ann/2/after");
-        let partitions: Vec<&str> = follower.copy.keys().map(|(pk, _)| pk.as_str()).collect();
+        subscriber.until("item u/ann/2/after");
+        let partitions: Vec<&str> = subscriber.copy.keys().map(|(pk, _)| pk.as_str()).collect();
         assert_eq!(partitions, ["u/ann/1", "u/ann/2"]);
     }
 }
@@ -123,27 +123,30 @@ fn a_client_that_reconnects_after_every_few_events_still_gets_the_whole_bucket()
             .insert_batch(&Value::Array(numbers.map(item).collect()))
             .expect(204);
     };
-    let catch_up = |mut follower: Follower, what: &str| {
+    let catch_up = |mut subscriber: Subscriber, what: &str| {
         // Each connection gets past one entry of a log or one partition at least, and there are up
         // to three logs.
         for _ in 0..100 {
-            while follower.events.len() < 5
-                && follower.events.last().is_none_or(|event| event != "ready")
+            while subscriber.events.len() < 5
+                && subscriber
+                    .events
+                    .last()
+                    .is_none_or(|event| event != "ready")
             {
-                follower.next_event().unwrap();
+                subscriber.next_event().unwrap();
             }
-            if follower.events.last().unwrap() == "ready" {
-                assert_eq!(follower.copy, client.contents());
-                return follower;
+            if subscriber.events.last().unwrap() == "ready" {
+                assert_eq!(subscriber.copy, client.contents());
+                return subscriber;
             }
-            follower = follower.resume(&client, WHOLE, || ());
+            subscriber = subscriber.resume(&client, WHOLE, || ());
         }
         panic!("{what} does not advance");
     };
     write(0..20);
-    let follower = catch_up(client.watch(WHOLE), "the listing");
+    let subscriber = catch_up(client.watch(WHOLE), "the listing");
     catch_up(
-        follower.resume(&client, WHOLE, || write(20..40)),
+        subscriber.resume(&client, WHOLE, || write(20..40)),
         "the reading of the change logs",
     );
 }
@@ -154,9 +157,9 @@ fn an_id_resumes_only_what_it_was_issued_for() {
     let client = in_own_bucket(&node, "watched");
     ["a", "c"].iter().for_each(|pk| client.fill(pk, &["1"]));
     let id_of = |query| {
-        let mut follower = client.watch(query);
-        follower.until("ready");
-        follower.last_id.unwrap()
+        let mut subscriber = client.watch(query);
+        subscriber.until("ready");
+        subscriber.last_id.unwrap()
     };
     let first_events = |query: (&str, &str), id: &str| {
         client.watch(&[query, ("last_event_id", id)]).until("ready")
@@ -198,9 +201,9 @@ fn a_watch_in_a_body_lists_the_longest_keys_and_resumes() {
             .with_body(body.to_string())
     };
     let caught_up = |body: Value| {
-        let mut follower = client.follow(request(&body));
-        follower.until("ready");
-        follower
+        let mut subscriber = client.follow(request(&body));
+        subscriber.until("ready");
+        subscriber
     };
     [keys[0].as_str(), "other"]
         .iter()

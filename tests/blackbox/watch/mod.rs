@@ -6,7 +6,7 @@ use crate::index::in_own_bucket;
 use serde_json::json;
 use std::time::{Duration, SystemTime};
 use troupe_harness::admin::{READ, wait_for_pollers};
-use troupe_harness::events::Follower;
+use troupe_harness::events::Subscriber;
 use troupe_harness::{
     Connection, Home, Node, Signing, check_error, shared_node, unique, wait_for_status,
 };
@@ -22,15 +22,18 @@ fn a_revoked_key_gets_an_error_instead_of_the_next_change() {
     let bucket = admin.bucket_id(&writer.bucket);
     let key = admin.create_key(&unique("key"), &node.credentials.region);
     admin.allow(&bucket, &key, &[READ]);
-    let mut followers = [LISTED, WHOLE].map(|query| writer.with_key(&key).watch(query));
-    followers
+    let mut subscribers = [LISTED, WHOLE].map(|query| writer.with_key(&key).watch(query));
+    subscribers
         .iter_mut()
-        .for_each(|follower| _ = follower.until("ready"));
+        .for_each(|subscriber| _ = subscriber.until("ready"));
     admin.deny(&bucket, &key, &[READ]);
     writer.put("a", "secret", None, "confidential").expect(204);
-    for mut follower in followers {
-        assert_eq!(follower.until("error AccessDenied"), ["error AccessDenied"]);
-        assert_eq!(follower.next_event(), None);
+    for mut subscriber in subscribers {
+        assert_eq!(
+            subscriber.until("error AccessDenied"),
+            ["error AccessDenied"]
+        );
+        assert_eq!(subscriber.next_event(), None);
     }
 }
 
@@ -80,7 +83,7 @@ fn a_stream_ends_when_its_presigned_url_expires() {
     let node = shared_node();
     let client = in_own_bucket(&node, "watched");
     // A busy machine may take longer than the URL lives, so its life grows until it is accepted.
-    let mut follower = (2..)
+    let mut subscriber = (2..)
         .find_map(|seconds| {
             let presigned_for = Some(Duration::from_secs(seconds));
             let signing = Signing {
@@ -95,14 +98,14 @@ fn a_stream_ends_when_its_presigned_url_expires() {
             let index = client
                 .credentials
                 .sign_as(client.request("GET", None, &[]), &signing);
-            let follower = Follower::try_open(Connection::open(node.addr).unwrap(), &watch)?;
+            let subscriber = Subscriber::try_open(Connection::open(node.addr).unwrap(), &watch)?;
             wait_for_status("the URL expires", 403, || client.exchange(&index));
-            Some(follower)
+            Some(subscriber)
         })
         .unwrap();
     client.put("a", "late", None, "x").expect(204);
     assert!(
-        !follower
+        !subscriber
             .until("error RequestTimeTooSkewed")
             .contains(&"item a/late".to_owned())
     );
@@ -112,20 +115,20 @@ fn a_stream_ends_when_its_presigned_url_expires() {
 fn streams_end_with_the_node_and_after_its_restart_only_a_whole_bucket_starts_over() {
     let mut node = Node::dev();
     node.client().fill("a", &["1", "2"]);
-    let mut followers = [LISTED, WHOLE].map(|query| node.client().watch(query));
-    followers
+    let mut subscribers = [LISTED, WHOLE].map(|query| node.client().watch(query));
+    subscribers
         .iter_mut()
-        .for_each(|follower| _ = follower.until("ready"));
+        .for_each(|subscriber| _ = subscriber.until("ready"));
     node.process().terminate();
-    followers
+    subscribers
         .iter_mut()
-        .for_each(|follower| assert_eq!(follower.next_event(), None));
+        .for_each(|subscriber| assert_eq!(subscriber.next_event(), None));
     assert!(node.process().wait().success());
 
     let node = Node::dev_in(node.kill(), &[]);
     let client = node.client();
     client.fill("b", &["3"]);
-    let [listed, whole] = followers;
+    let [listed, whole] = subscribers;
     assert_eq!(
         listed.resume(&client, LISTED, || ()).until("ready"),
         ["item b/3", "ready"]
@@ -139,15 +142,15 @@ fn a_client_that_missed_a_collected_tombstone_starts_over() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_TOMBSTONE_DELAY_SECONDS", "1")]);
     let client = node.client();
     client.fill("a", &["1", "2"]);
-    let mut followers = [LISTED, WHOLE].map(|query| client.watch(query));
-    followers
+    let mut subscribers = [LISTED, WHOLE].map(|query| client.watch(query));
+    subscribers
         .iter_mut()
-        .for_each(|follower| _ = follower.until("ready"));
+        .for_each(|subscriber| _ = subscriber.until("ready"));
     client
         .delete("a", "1", Some(&client.read("a", "1").token))
         .expect(204);
     wait_for_status("the tombstone is collected", 404, || client.get("a", "1"));
-    let [listed, whole] = followers;
+    let [listed, whole] = subscribers;
     assert_eq!(
         listed.resume(&client, LISTED, || ()).until("ready"),
         ["reset a", "item a/2", "ready"]
@@ -161,12 +164,12 @@ fn a_client_that_missed_a_collected_tombstone_starts_over() {
 #[test]
 fn a_client_that_disconnects_leaves_no_subscription_and_a_whole_bucket_needs_none_at_the_shards() {
     let node = Node::dev();
-    let mut followers = [LISTED, WHOLE].map(|query| node.client().watch(query));
-    followers
+    let mut subscribers = [LISTED, WHOLE].map(|query| node.client().watch(query));
+    subscribers
         .iter_mut()
-        .for_each(|follower| _ = follower.until("ready"));
+        .for_each(|subscriber| _ = subscriber.until("ready"));
     wait_for_pollers(&node, 2);
-    drop(followers);
+    drop(subscribers);
     wait_for_pollers(&node, 0);
 }
 
@@ -175,8 +178,8 @@ fn streams_count_against_the_share_of_their_key_that_is_for_polls() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_CONNECTIONS_MAX", "32")]);
     let client = node.client();
     let watch = client.sign(client.watch_request(WHOLE));
-    let streams: Vec<Follower> =
-        std::iter::from_fn(|| Follower::try_open(Connection::open(node.addr).unwrap(), &watch))
+    let streams: Vec<Subscriber> =
+        std::iter::from_fn(|| Subscriber::try_open(Connection::open(node.addr).unwrap(), &watch))
             .take(32)
             .collect();
     assert_eq!(streams.len(), 20);
@@ -194,15 +197,15 @@ fn nothing_is_queued_for_a_client_that_does_not_read() {
     let node = Node::dev();
     let client = node.client();
     let open = |query| {
-        Follower::open(
+        Subscriber::open(
             Connection::open_narrow(node.addr).unwrap(),
             &client.credentials.sign(client.watch_request(query)),
         )
     };
-    let mut followers = [LISTED, WHOLE].map(open);
-    followers
+    let mut subscribers = [LISTED, WHOLE].map(open);
+    subscribers
         .iter_mut()
-        .for_each(|follower| _ = follower.until("ready"));
+        .for_each(|subscriber| _ = subscriber.until("ready"));
     let mut token = None;
     for round in 0..WRITES {
         let value = [round as u8].repeat(200 << 10);
@@ -214,13 +217,13 @@ fn nothing_is_queued_for_a_client_that_does_not_read() {
         );
     }
     let contents = client.contents();
-    for mut follower in followers {
-        follower.until_equal(&contents);
+    for mut subscriber in subscribers {
+        subscriber.until_equal(&contents);
         // The kernel's buffers take a few megabytes.
         assert!(
-            follower.events.len() < WRITES / 2,
+            subscriber.events.len() < WRITES / 2,
             "{} events",
-            follower.events.len()
+            subscriber.events.len()
         );
     }
 }
@@ -236,16 +239,16 @@ fn a_browser_reads_a_presigned_stream_and_may_resume_it_from_another_origin() {
         .credentials
         .presign(client.watch_request(LISTED))
         .with("origin", "https://app.example");
-    let mut follower = Follower::open(Connection::open(node.addr).unwrap(), &url);
+    let mut subscriber = Subscriber::open(Connection::open(node.addr).unwrap(), &url);
     for (name, value) in [
         ("content-type", "text/event-stream"),
         ("cache-control", "no-store, no-transform"),
         ("x-accel-buffering", "no"),
         ("access-control-allow-origin", "https://app.example"),
     ] {
-        assert_eq!(follower.head.header(name), Some(value));
+        assert_eq!(subscriber.head.header(name), Some(value));
     }
-    assert_eq!(follower.until("ready"), ["reset *", "ready"]);
+    assert_eq!(subscriber.until("ready"), ["reset *", "ready"]);
 
     let preflight = client
         .raw("OPTIONS", &url.path, &url.query)
@@ -254,9 +257,9 @@ fn a_browser_reads_a_presigned_stream_and_may_resume_it_from_another_origin() {
         .with("access-control-request-method", "GET")
         .with("access-control-request-headers", "last-event-id");
     client.exchange(&preflight).expect(200);
-    let resumed = url.with("last-event-id", &follower.last_id.unwrap());
+    let resumed = url.with("last-event-id", &subscriber.last_id.unwrap());
     assert_eq!(
-        Follower::open(Connection::open(node.addr).unwrap(), &resumed).until("ready"),
+        Subscriber::open(Connection::open(node.addr).unwrap(), &resumed).until("ready"),
         ["ready"]
     );
 }

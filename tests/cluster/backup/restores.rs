@@ -113,9 +113,9 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
     let queries = [("partitions", r#"["p0"]"#), ("prefix", "p")];
     let cursors = || {
         let ids = queries.map(|query| {
-            let mut follower = old.client().watch(&[query]);
-            follower.until("ready");
-            follower.last_id.unwrap()
+            let mut subscriber = old.client().watch(&[query]);
+            subscriber.until("ready");
+            subscriber.last_id.unwrap()
         });
         let page = old.client().poll_range("p0", &json!({})).expect(200).json();
         (ids, json!({ "seenMarker": page["seenMarker"] }))
@@ -142,9 +142,9 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
     };
     let check = |(ids, poll): &([String; 2], Value), reason: &str, code: &str| {
         for (query, id) in queries.into_iter().zip(ids) {
-            let mut follower = client.watch(&[query, ("last_event_id", id)]);
-            follower.until("ready");
-            assert_eq!(follower.reasons, [reason], "{query:?}");
+            let mut subscriber = client.watch(&[query, ("last_event_id", id)]);
+            subscriber.until("ready");
+            assert_eq!(subscriber.reasons, [reason], "{query:?}");
         }
         check_error(&client.poll_range("p0", poll), 400, code);
     };
@@ -173,7 +173,7 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
 }
 
 #[test]
-fn each_mode_changes_what_it_announces_and_followers_see_it() {
+fn each_mode_changes_what_it_announces_and_subscribers_see_it() {
     let node = Node::dev();
     let repository = Repository::folder();
     let client = node.client();
@@ -194,8 +194,8 @@ fn each_mode_changes_what_it_announces_and_followers_see_it() {
         client.write(partition, "3", None, "new");
     }
     let changed = items(&client);
-    let mut follower = client.watch(&[]);
-    follower.until("ready");
+    let mut subscriber = client.watch(&[]);
+    subscriber.until("ready");
     let restore = |options: &str| {
         written(&repository.run(cli, &format!("restore --bucket {} {options}", node.bucket)))
     };
@@ -224,7 +224,7 @@ fn each_mode_changes_what_it_announces_and_followers_see_it() {
     assert!(client.read("p0", "3").holds(&[Some("new")]));
     assert_eq!(restore("--mode exact --yes"), [0, 0, 2]);
     assert_eq!(items(&client), before);
-    follower.until_equal(&client.contents());
+    subscriber.until_equal(&client.contents());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! What a device downloads when it returns to a partition of which ten items have changed.
 
-use crate::events::Follower;
+use crate::events::Subscriber;
 use crate::wait::TIMEOUT;
 use crate::{Client, Cluster, base64, wait_within};
 use serde_json::{Value, json};
@@ -86,11 +86,11 @@ pub fn measure(cluster: &mut Cluster, items: usize, restarts: usize) -> Download
     }
 }
 
-fn catch_up(client: &Client, body: &Value) -> Follower {
+fn catch_up(client: &Client, body: &Value) -> Subscriber {
     let request = client
         .request("POST", None, &[("watch", "")])
         .with_body(body.to_string());
-    let mut follower = client.follow(request);
-    follower.until("ready");
-    follower
+    let mut subscriber = client.follow(request);
+    subscriber.until("ready");
+    subscriber
 }

@@ -10,7 +10,7 @@ use std::net::TcpStream;
 pub type Contents = BTreeMap<(String, String), Value>;
 
 /// One open stream, and what the client knows from it and from the streams before it.
-pub struct Follower {
+pub struct Subscriber {
     reader: BufReader<TcpStream>,
     unparsed: Vec<u8>,
     pub head: Response,
@@ -31,23 +31,24 @@ impl Client {
         self.request("GET", None, &[&[("watch", "")], query].concat())
     }
 
-    pub fn watch(&self, query: &[(&str, &str)]) -> Follower {
+    pub fn watch(&self, query: &[(&str, &str)]) -> Subscriber {
         self.follow(self.watch_request(query))
     }
 
     /// Signs a watch, and repeats it while it [is unapplied](Response::is_unapplied).
-    pub fn follow(&self, request: Request) -> Follower {
+    pub fn follow(&self, request: Request) -> Subscriber {
         let signed = self.sign(request);
-        let follower = wait_until("the watch is answered", || {
-            let follower = Follower::send(Connection::open(self.addr).unwrap(), &signed).unwrap();
-            if follower.head.is_unapplied() {
-                Err(follower.head.to_string())
+        let subscriber = wait_until("the watch is answered", || {
+            let subscriber =
+                Subscriber::send(Connection::open(self.addr).unwrap(), &signed).unwrap();
+            if subscriber.head.is_unapplied() {
+                Err(subscriber.head.to_string())
             } else {
-                Ok(follower)
+                Ok(subscriber)
             }
         });
-        assert_eq!(follower.head.status, 200, "{}", follower.head);
-        follower
+        assert_eq!(subscriber.head.status, 200, "{}", subscriber.head);
+        subscriber
     }
 
     /// What reads return of the whole bucket.
@@ -76,25 +77,25 @@ impl Client {
     }
 }
 
-impl Follower {
-    pub fn open(connection: Connection, signed: &Request) -> Follower {
-        Follower::try_open(connection, signed).expect("the watch is accepted")
+impl Subscriber {
+    pub fn open(connection: Connection, signed: &Request) -> Subscriber {
+        Subscriber::try_open(connection, signed).expect("the watch is accepted")
     }
 
     /// `None` if the request is refused.
-    pub fn try_open(connection: Connection, signed: &Request) -> Option<Follower> {
-        Follower::send(connection, signed)
+    pub fn try_open(connection: Connection, signed: &Request) -> Option<Subscriber> {
+        Subscriber::send(connection, signed)
             .ok()
-            .filter(|follower| follower.head.status == 200)
+            .filter(|subscriber| subscriber.head.status == 200)
     }
 
-    fn send(mut connection: Connection, signed: &Request) -> io::Result<Follower> {
+    fn send(mut connection: Connection, signed: &Request) -> io::Result<Subscriber> {
         connection.send(&signed.to_bytes()).unwrap();
         let mut reader = connection.into_reader();
         let head = Response::read(&mut reader, true)?;
         let unparsed = Vec::new();
         let events = Vec::new();
-        Ok(Follower {
+        Ok(Subscriber {
             reader,
             unparsed,
             head,
@@ -112,8 +113,8 @@ impl Follower {
         client: &Client,
         query: &[(&str, &str)],
         meanwhile: impl FnOnce(),
-    ) -> Follower {
-        let Follower {
+    ) -> Subscriber {
+        let Subscriber {
             reader,
             copy,
             last_id,
@@ -124,7 +125,7 @@ impl Follower {
         let request = client
             .watch_request(query)
             .with("last-event-id", last_id.as_deref().unwrap());
-        Follower {
+        Subscriber {
             copy,
             last_id,
             ..client.follow(request)

@@ -1,11 +1,11 @@
 //! Clients that use all nodes, and the record that each keeps of what was acknowledged.
 
 mod batches;
-mod followers;
 mod items;
 mod names;
 mod probes;
 mod sets;
+mod subscribers;
 
 use crate::arena::Arena;
 use crate::caller::{Caller, Count, Findings};
@@ -51,14 +51,14 @@ impl Clients {
             for adder in 0..2 {
                 books.push(Box::new(sets::Adder::new(number, adder, set)));
             }
-            books.push(Box::new(followers::OfItem::new(
+            books.push(Box::new(subscribers::OfItem::new(
                 "sets",
                 format!("set-{number}"),
             )));
         }
         books.push(Box::new(batches::Writer::new("batches".to_owned())));
         for pk in ["items-0", "batches"] {
-            books.push(Box::new(followers::OfRange::new(pk.to_owned())));
+            books.push(Box::new(subscribers::OfRange::new(pk.to_owned())));
         }
         let acknowledged = Arc::default();
         for _ in 0..2 {

@@ -240,7 +240,7 @@ fn values_expire_on_time_under_wrong_clocks() {
 }
 
 #[test]
-fn followers_are_told_of_each_rollback_and_of_nothing_else() {
+fn subscribers_are_told_of_each_rollback_and_of_nothing_else() {
     assert_all_hold(tried(
         "--scenario Rollbacks --search 24",
         "--scenario Rollbacks --nodes 3 --episodes 6",

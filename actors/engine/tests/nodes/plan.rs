@@ -33,7 +33,7 @@ pub(crate) enum Scenario {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Workload {
     Notes,
-    Followers,
+    Subscribers,
     Sessions,
     Transfers,
     Jobs,
@@ -200,7 +200,7 @@ impl Scenario {
 impl Workload {
     pub(crate) const ALL: [Workload; 8] = [
         Workload::Notes,
-        Workload::Followers,
+        Workload::Subscribers,
         Workload::Sessions,
         Workload::Transfers,
         Workload::Jobs,
@@ -300,7 +300,7 @@ impl Plan {
 
         // Replicas judge a marker by its date, so the delay must be far longer than the clocks'
         // errors. Otherwise the marker of a device that was away can look new.
-        if plan.workloads.contains(&Workload::Followers) && plan.clock_spread_ms() > 0 {
+        if plan.workloads.contains(&Workload::Subscribers) && plan.clock_spread_ms() > 0 {
             plan.tombstone_delay_ms = TOMBSTONE_DELAY_MS_DEFAULT;
         }
         plan

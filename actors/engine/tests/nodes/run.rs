@@ -54,9 +54,9 @@ pub(crate) enum Promise {
     RevocationsHold,
     /// A watch gets ready after a bounded number of pages.
     WatchesCatchUp,
-    /// A follower that has seen what the cluster lacks is told `lost` before anything else.
+    /// A subscriber that has seen what the cluster lacks is told `lost` before anything else.
     LossIsReported,
-    /// No other follower is, and a copy that peers confirm signs no user out.
+    /// No other subscriber is, and a copy that peers confirm signs no user out.
     NoLossIsInvented,
     /// A cluster that has settled serves every call, and needs no operator.
     CallsAreServed,

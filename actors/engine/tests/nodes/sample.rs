@@ -22,7 +22,7 @@ const SAMPLE: &[&str] = &[
     "--scenario Days --nodes 3 --workload Counter --only Restart --pace busy --search 3",
     // Polls and watches.
     "--nodes 4 --workload Listeners --only LayoutChange,LinkDropout,Hang --search 3",
-    "--scenario Days --nodes 3 --workload Followers --limits tiny --search 3",
+    "--scenario Days --nodes 3 --workload Subscribers --limits tiny --search 3",
     // Keys and users.
     "--nodes 3 --workload Access --search 2",
     // The others serve on.

@@ -1,7 +1,7 @@
 //! Moments of a rollback that the simulator's scenario `Rollbacks` does not reach.
 
 use crate::queues::simulate_with_limits;
-use crate::watches::follower::list_feed;
+use crate::watches::subscriber::list_feed;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::{WallMs, wall_now};

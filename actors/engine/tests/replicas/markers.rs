@@ -1,8 +1,8 @@
-//! Followers of a quiet partition, while the tombstones of other partitions in its shard are
+//! Subscribers of a quiet partition, while the tombstones of other partitions in its shard are
 //! collected.
 
 use crate::queues::simulate_with_limits;
-use crate::watches::follower::list_feed;
+use crate::watches::subscriber::list_feed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use troupe_base::clock::wall_now;

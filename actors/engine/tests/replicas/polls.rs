@@ -373,12 +373,12 @@ fn a_change_that_a_replica_receives_during_the_poll_is_returned() {
 
 /// A client that polls a range, and the last state that it received of each item.
 #[derive(Default)]
-struct Follower {
+struct Subscriber {
     marker: SeenMarker,
     shown: BTreeMap<String, Vec<String>>,
 }
 
-impl Follower {
+impl Subscriber {
     async fn poll(&mut self, cluster: &Cluster, at: usize) {
         let replicas = &cluster.nodes[at].replicas;
         let partition = partition("pk");
@@ -395,9 +395,9 @@ impl Follower {
 /// One replica has committed a write that the others lack. It reports the write, and the marker
 /// covers it, so the client must receive it whichever replicas are read.
 #[test]
-fn a_follower_receives_a_write_that_one_replica_had_first() {
+fn a_subscriber_receives_a_write_that_one_replica_had_first() {
     with_cluster(async |cluster| {
-        let mut follower = Follower::default();
+        let mut subscriber = Subscriber::default();
         let mut expected = BTreeMap::new();
         for (first, through) in (0..3).flat_map(|first| (0..4).map(move |through| (first, through)))
         {
@@ -410,7 +410,7 @@ fn a_follower_receives_a_write_that_one_replica_had_first() {
                 .write(through, &other, Context::empty(), "v")
                 .await
                 .expect("nothing fails here");
-            follower.poll(&cluster, through).await;
+            subscriber.poll(&cluster, through).await;
             while (0..3).any(|at| cluster.held(at, &key) != ["v"]) {
                 for away in 0..3 {
                     cluster.sever(away);
@@ -420,10 +420,10 @@ fn a_follower_receives_a_write_that_one_replica_had_first() {
             }
             expected.extend([(key, vec!["v".to_owned()]), (other, vec!["v".to_owned()])]);
             for through in 0..4 {
-                follower.poll(&cluster, through).await;
+                subscriber.poll(&cluster, through).await;
             }
             assert_eq!(
-                follower.shown, expected,
+                subscriber.shown, expected,
                 "first at {first}, polled through {through}"
             );
         }

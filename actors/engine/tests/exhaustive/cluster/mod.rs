@@ -409,7 +409,7 @@ impl Cluster {
 
     fn merge(&mut self, at: usize, states: &States, asked: Requester) {
         let row = self.replicas[at].disk.row.clone();
-        // No follower reads the position.
+        // No subscriber reads the position.
         let row = row.map(|item| StoredItem {
             changed: Position(0),
             item,

@@ -1,8 +1,8 @@
 //! Polls and watches that stay open through all episodes, or until their process ends. One that
 //! has missed a signal, or kept a dead subscription, ends with a stale copy.
 
-use super::followers::Device;
 use super::items::{self, LAG_MAX, NOTES, keys_of};
+use super::subscribers::Device;
 use super::{Client, Served};
 use crate::oracle::Moment;
 use crate::run::{Phase, Promise, Run};

@@ -4,10 +4,10 @@
 pub(crate) mod bank;
 mod control;
 mod counter;
-mod followers;
 pub(crate) mod items;
 mod listeners;
 pub(crate) mod queue;
+mod subscribers;
 pub(crate) mod users;
 
 use crate::durable;
@@ -46,7 +46,7 @@ pub(crate) struct Oracles {
     counter: RefCell<counter::Counter>,
     queue: RefCell<queue::Queue>,
     users: RefCell<users::Users>,
-    devices: followers::Devices,
+    devices: subscribers::Devices,
     /// Each call holds a clone until it ends, or its process does.
     calls: Rc<()>,
 }
@@ -122,7 +122,7 @@ pub(crate) fn spawn(run: &Rc<Run>, machine: usize, engine: &Engine) -> Vec<JoinH
     lists.map(start).collect()
 }
 
-/// Deletes a note while all followers are away.
+/// Deletes a note while all subscribers are away.
 pub(crate) async fn delete_last(run: Rc<Run>, machine: usize, engine: Engine) {
     sleep(Duration::from_secs(6)).await;
     let client = Client {
@@ -143,7 +143,7 @@ fn calls_of(workload: Workload) -> &'static [&'static [Call]] {
             &[Write(NOTES), Write(NOTES), Read(NOTES), List(NOTES)],
             &[Write(NOTES), Write(NOTES), Read(NOTES), Poll, Poll, Count],
         ],
-        Workload::Followers => &[&[Write(NOTES)], &[Watch]],
+        Workload::Subscribers => &[&[Write(NOTES)], &[Watch]],
         Workload::Listeners => &[&[Write(NOTES)], &[Listen]],
         Workload::Counter => &[&[Raise]],
         Workload::Sessions => &[&[
@@ -230,7 +230,7 @@ impl Client {
             Call::Outlive => items::outlive(self).await,
             Call::ChangeKey => control::change_key(self).await,
             Call::Poll => items::poll(self).await,
-            Call::Watch => followers::watch(self).await,
+            Call::Watch => subscribers::watch(self).await,
             Call::Transfer(ledger) => bank::transfer(self, ledger).await,
             Call::Listen => listeners::listen(self).await,
             Call::Raise => counter::raise(self).await,

@@ -1,4 +1,4 @@
-//! A follower of any kind, which remembers the notes that it has received.
+//! A subscriber of any kind, which remembers the notes that it has received.
 
 use crate::clients::items::NOTES;
 use std::collections::BTreeSet;

@@ -39,7 +39,7 @@ impl Trouble {
         Trouble::Several,
     ];
 
-    /// The longest virtual time for which a connected follower may lack an acknowledged write.
+    /// The longest virtual time for which a connected subscriber may lack an acknowledged write.
     pub(super) fn gap_max(self) -> Duration {
         Duration::from_millis(match self {
             Trouble::Nothing | Trouble::StalledDisk => 1000,

@@ -1,15 +1,14 @@
 //! Watches of a bucket and of a list of partitions through the real shells, under one seed and with
-//! paused time. The oracle checks safety (a follower misses nothing) and liveness (it waits for
+//! paused time. The oracle checks safety (a subscriber misses nothing) and liveness (it waits for
 //! nothing long, and is not reset needlessly).
 
 mod faults;
-pub(crate) mod follower;
 mod oracle;
 mod returning;
+pub(crate) mod subscriber;
 
 use crate::queues::simulate;
 use faults::Trouble;
-use follower::{Follower, Scope};
 use futures_util::future::{join, join_all, join3};
 use oracle::{Items, Key, Oracle, set};
 use rand::rngs::StdRng;
@@ -17,6 +16,7 @@ use rand::{RngExt, SeedableRng};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use subscriber::{Scope, Subscriber};
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, Value};
@@ -38,29 +38,29 @@ const WATCHED: [&str; 4] = ["u/a", "u/b", "u/c", "u/d"];
 /// one was skipped.
 const KEYS: usize = 4;
 
-/// Each kind of watch has two steady followers and two restless ones.
-const FOLLOWERS: usize = 4;
+/// Each kind of watch has two steady subscribers and two restless ones.
+const SUBSCRIBERS: usize = 4;
 
 /// The virtual time for which the trouble keeps returning.
 const TROUBLED: Duration = Duration::from_secs(10);
 
-/// The virtual time in which followers catch up after the last fault.
+/// The virtual time in which subscribers catch up after the last fault.
 const SETTLING: Duration = Duration::from_secs(10);
 
 const COMPLETE: &str = "no acknowledged write is skipped";
-const EQUAL: &str = "a follower ends with what the store holds";
+const EQUAL: &str = "a subscriber ends with what the store holds";
 const READY: &str = "ready comes after every earlier write";
 const RESUMED: &str = "no reset is needless";
-const PROMPT: &str = "no follower waits long";
+const PROMPT: &str = "no subscriber waits long";
 const SERVED: &str = "no page fails while all links are up";
 
-/// What the followers of one run have seen.
+/// What the subscribers of one run have seen.
 #[derive(Default, PartialEq, Eq, Debug)]
 struct Observed {
     acknowledged: usize,
-    /// Followers that lack an acknowledged write after the faults.
+    /// Subscribers that lack an acknowledged write after the faults.
     incomplete: usize,
-    /// Followers whose copy differs from the store in the end.
+    /// Subscribers whose copy differs from the store in the end.
     different: usize,
     early_readies: usize,
     resets: usize,
@@ -73,10 +73,10 @@ struct Run {
     random: RefCell<StdRng>,
     oracle: RefCell<Oracle>,
     observed: RefCell<Observed>,
-    followers: [RefCell<Follower>; FOLLOWERS],
+    subscribers: [RefCell<Subscriber>; SUBSCRIBERS],
     /// The nodes that no client reaches.
     down: RefCell<Vec<usize>>,
-    /// Whether the faults are over, so that followers stay where they are.
+    /// Whether the faults are over, so that subscribers stay where they are.
     is_ending: Cell<bool>,
 }
 
@@ -87,7 +87,7 @@ fn run(scope: Scope, trouble: Trouble, seed: u64, mutation: Option<Mutation>) ->
             random: StdRng::seed_from_u64(seed).into(),
             oracle: RefCell::default(),
             observed: RefCell::default(),
-            followers: Default::default(),
+            subscribers: Default::default(),
             down: RefCell::default(),
             is_ending: Cell::new(false),
         };
@@ -136,9 +136,10 @@ impl Run {
         for number in 0..3 * nodes {
             self.write(number % nodes).await;
         }
-        let follow =
-            |(number, follower)| self.keep_following(follower, scope, number >= FOLLOWERS / 2);
-        let followers = join_all(self.followers.iter().enumerate().map(follow));
+        let follow = |(number, subscriber)| {
+            self.keep_following(subscriber, scope, number >= SUBSCRIBERS / 2)
+        };
+        let subscribers = join_all(self.subscribers.iter().enumerate().map(follow));
         let story = async {
             tokio::select! {
                 biased;
@@ -150,25 +151,25 @@ impl Run {
         tokio::select! {
             biased;
             () = story => {}
-            _ = join3(followers, self.keep_delaying(trouble, victim), self.keep_measuring()) => {}
+            _ = join3(subscribers, self.keep_delaying(trouble, victim), self.keep_measuring()) => {}
         }
     }
 
-    /// Begins when every follower has a cursor at each node: one that began during a fault has less
-    /// to resume from.
+    /// Begins when every subscriber has a cursor at each node: one that began during a fault has
+    /// less to resume from.
     async fn cause_all(&self, trouble: Trouble, victim: usize, other: usize) {
         let listed = async {
             while !self
-                .followers
+                .subscribers
                 .iter()
-                .all(|follower| follower.borrow().is_whole)
+                .all(|subscriber| subscriber.borrow().is_whole)
             {
                 sleep(Duration::from_millis(100)).await;
             }
         };
         timeout(Duration::from_secs(60), listed)
             .await
-            .expect("every follower gets a copy");
+            .expect("every subscriber gets a copy");
         let began = Instant::now();
         while began.elapsed() < TROUBLED {
             sleep(self.time_below(1500)).await;
@@ -176,7 +177,7 @@ impl Run {
         }
     }
 
-    /// Also writes outside the prefix, which no follower may receive.
+    /// Also writes outside the prefix, which no subscriber may receive.
     async fn keep_writing(&self, node: usize) {
         for number in 0_usize.. {
             sleep(self.time_below(600)).await;
@@ -226,21 +227,21 @@ impl Run {
             .is_ok()
     }
 
-    /// Records for how long connected followers lack acknowledged writes.
+    /// Records for how long connected subscribers lack acknowledged writes.
     async fn keep_measuring(&self) {
         loop {
             sleep(Duration::from_millis(50)).await;
-            let gap = |follower: &RefCell<Follower>| {
-                let follower = follower.borrow();
+            let gap = |subscriber: &RefCell<Subscriber>| {
+                let subscriber = subscriber.borrow();
                 Some(
-                    follower
+                    subscriber
                         .connected?
-                        .max(self.oracle.borrow().lacks_since(&follower.copy)?)
+                        .max(self.oracle.borrow().lacks_since(&subscriber.copy)?)
                         .elapsed(),
                 )
             };
             let longest = self
-                .followers
+                .subscribers
                 .iter()
                 .filter_map(gap)
                 .max()
@@ -255,8 +256,11 @@ impl Run {
     async fn end(&self) {
         self.is_ending.set(true);
         sleep(SETTLING).await;
-        let count = |counts: &dyn Fn(&Follower) -> usize| {
-            self.followers.iter().map(|one| counts(&one.borrow())).sum()
+        let count = |counts: &dyn Fn(&Subscriber) -> usize| {
+            self.subscribers
+                .iter()
+                .map(|one| counts(&one.borrow()))
+                .sum()
         };
         let incomplete =
             count(&|one| usize::from(self.oracle.borrow().lacks_since(&one.copy).is_some()));
@@ -309,12 +313,12 @@ fn keeps_its_promises(scope: Scope, sampled: Trouble) {
 }
 
 #[test]
-fn a_follower_of_a_bucket_misses_nothing_and_waits_for_no_sick_node() {
+fn a_subscriber_of_a_bucket_misses_nothing_and_waits_for_no_sick_node() {
     keeps_its_promises(Scope::Bucket, Trouble::HungNode);
 }
 
 #[test]
-fn a_follower_of_a_list_misses_nothing_and_waits_for_no_sick_node() {
+fn a_subscriber_of_a_list_misses_nothing_and_waits_for_no_sick_node() {
     keeps_its_promises(Scope::List, Trouble::StalledDisk);
 }
 

@@ -1,4 +1,4 @@
-//! What writers were told, and what a follower's copy must therefore hold.
+//! What writers were told, and what a subscriber's copy must therefore hold.
 
 use std::collections::BTreeMap;
 use tokio::time::Instant;

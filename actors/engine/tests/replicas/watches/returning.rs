@@ -1,7 +1,7 @@
 //! A device whose connections are short, or which returns after its deletions were forgotten, or
 //! after a restore.
 
-use super::follower::list_feed;
+use super::subscriber::list_feed;
 use crate::queues::simulate_with_limits;
 use crate::writes::round_with;
 use rand::rngs::StdRng;

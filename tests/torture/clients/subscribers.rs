@@ -92,7 +92,7 @@ impl Book for OfRange {
                 let shown = self.shown.get(sk);
                 let pk = &self.pk;
                 caller.findings.add(format!(
-                    "a follower of {pk} was last shown {shown:?} of {sk}, and {node} holds {values:?}"
+                    "a subscriber of {pk} was last shown {shown:?} of {sk}, and {node} holds {values:?}"
                 ));
             }
         }
@@ -169,7 +169,7 @@ impl Book for OfItem {
             let sk = &self.sk;
             let held = truth.values.len();
             caller.findings.add(format!(
-                "a follower of {pk}/{sk} was not shown the {held} values of {node}"
+                "a subscriber of {pk}/{sk} was not shown the {held} values of {node}"
             ));
         }
         Some(())

@@ -21,9 +21,9 @@ pub(super) enum Scope {
     List,
 }
 
-/// What one follower holds and has seen.
+/// What one subscriber holds and has seen.
 #[derive(Default)]
-pub(super) struct Follower {
+pub(super) struct Subscriber {
     pub(super) copy: Items,
     pub(super) connected: Option<Instant>,
     /// Whether it has had `ready` since the last reset.
@@ -54,14 +54,14 @@ impl<P: Clone> Received<P> {
                 (partition.key.as_str().to_owned(), sort_key.to_owned()),
                 texts(item),
             ),
-            FeedEvent::Prune { .. } => panic!("this follower does not prune"),
+            FeedEvent::Prune { .. } => panic!("this subscriber does not prune"),
             FeedEvent::Ready => Received::Ready,
             FeedEvent::Position(position) => Received::Position(position.clone()),
         }
     }
 }
 
-impl Follower {
+impl Subscriber {
     fn apply<P>(&mut self, event: Received<P>, position: &mut P, oracle: &Oracle) {
         match event {
             Received::Reset(dropped, reached) => {
@@ -106,11 +106,11 @@ pub(crate) fn list_feed(
 }
 
 impl Run {
-    /// Follows for ever. A steady follower leaves a node only when that goes down. A restless one
+    /// Follows for ever. A steady subscriber leaves a node only when that goes down. A restless one
     /// leaves soon, and often between two events of a page.
     pub(super) async fn keep_following(
         &self,
-        follower: &RefCell<Follower>,
+        subscriber: &RefCell<Subscriber>,
         scope: Scope,
         is_restless: bool,
     ) {
@@ -119,19 +119,19 @@ impl Run {
                 let open = |replicas: Replicas, position| {
                     replicas.bucket_feed(BUCKET, PREFIX.to_owned(), position)
                 };
-                self.keep_connecting(follower, is_restless, open).await;
+                self.keep_connecting(subscriber, is_restless, open).await;
             }
             Scope::List => {
                 let open =
                     |replicas, markers| list_feed(&replicas, &super::WATCHED, &markers, false);
-                self.keep_connecting(follower, is_restless, open).await;
+                self.keep_connecting(subscriber, is_restless, open).await;
             }
         }
     }
 
     async fn keep_connecting<F: Feed<Position: Clone + Send>>(
         &self,
-        follower: &RefCell<Follower>,
+        subscriber: &RefCell<Subscriber>,
         is_restless: bool,
         open: impl Fn(Replicas, F::Position) -> F,
     ) {
@@ -157,20 +157,20 @@ impl Run {
                 }
             };
             let feed = open(self.cluster.nodes[node].replicas.clone(), position.clone());
-            follower.borrow_mut().connected = Some(Instant::now());
+            subscriber.borrow_mut().connected = Some(Instant::now());
             tokio::select! {
                 biased;
                 () = left => {}
-                () = self.receive(follower, feed, &mut position, events_max) => {}
+                () = self.receive(subscriber, feed, &mut position, events_max) => {}
             }
-            follower.borrow_mut().connected = None;
+            subscriber.borrow_mut().connected = None;
         }
     }
 
     /// Applies `events_max` events.
     async fn receive<F: Feed<Position: Clone + Send>>(
         &self,
-        follower: &RefCell<Follower>,
+        subscriber: &RefCell<Subscriber>,
         mut feed: F,
         position: &mut F::Position,
         mut events_max: usize,
@@ -182,7 +182,7 @@ impl Run {
                 .await;
             for event in page.into_iter().take(events_max) {
                 events_max -= 1;
-                follower
+                subscriber
                     .borrow_mut()
                     .apply(event, position, &self.oracle.borrow());
             }
@@ -191,7 +191,7 @@ impl Run {
                 Ok(true) => feed.changed().await,
                 Ok(false) => sleep(Duration::from_millis(1)).await,
                 Err(_) => {
-                    follower.borrow_mut().errors += 1;
+                    subscriber.borrow_mut().errors += 1;
                     sleep(RETRY_PAUSE).await;
                 }
             }

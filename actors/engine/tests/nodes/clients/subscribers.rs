@@ -140,7 +140,7 @@ impl<P: Clone + Send> Device<P> {
                 .next_page(usize::MAX, &mut |event| self.apply(&event))
                 .await;
             if self.was_told_lost {
-                run.fail(Promise::NoLossIsInvented, "a follower is told `lost`");
+                run.fail(Promise::NoLossIsInvented, "a subscriber is told `lost`");
             }
             if self.is_ready.load(Relaxed) {
                 self.check(run, connected);
