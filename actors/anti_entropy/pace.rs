@@ -1,9 +1,9 @@
 //! Gives anti-entropy the capacity that clients leave.
 //!
-//! On a node without clients, its reads and merges run at once. On a node with clients they take
-//! turns in small steps, and rest after each step in proportion to the time that it took and to the
-//! requests that met it. So a node that is busier or slower repairs more slowly, without a setting
-//! and without a baseline of latency. No page yields for longer than
+//! On a node without clients, its reads and merges run at once. On a node with clients they run in
+//! small steps, and rest after each step in proportion to the time that it took and to the requests
+//! that met it. So a node that is busier or slower repairs more slowly, without a setting and
+//! without a baseline of latency. No page yields for longer than
 //! [`ANTI_ENTROPY_PAGE_YIELD_MS_MAX`].
 
 use std::cell::Cell;
@@ -28,7 +28,7 @@ pub(super) struct Pace {
     /// Until when that count makes anti-entropy yield.
     yields_until: Cell<Instant>,
     /// A permit for each item of a slice, so that small steps run side by side.
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Pace {
@@ -37,7 +37,7 @@ impl Pace {
             seen: Cell::new(requests()),
             yields_until: Cell::new(Instant::now()),
             requests,
-            turns: Arc::new(Semaphore::new(ANTI_ENTROPY_SLICE_ITEMS)),
+            permits: Arc::new(Semaphore::new(ANTI_ENTROPY_SLICE_ITEMS)),
         }
     }
 
@@ -57,7 +57,7 @@ impl Pace {
         Instant::now() < self.yields_until.get()
     }
 
-    /// Reads a page of about `items` states. It takes at most half of the turns, because it may
+    /// Reads a page of about `items` states. It takes at most half of the permits, because it may
     /// wait for the disk.
     pub(super) async fn read<T>(&self, items: usize, read: impl Future<Output = T>) -> T {
         self.step(items.min(ANTI_ENTROPY_SLICE_ITEMS / 2), patience(), read)
@@ -87,39 +87,39 @@ impl Pace {
 
         while !items.is_empty() {
             let yields = self.has_clients() && Instant::now() < until;
-            let (length, turns) = if yields {
+            let (length, permits) = if yields {
                 slice_of(&items)
             } else {
                 (items.len(), 0)
             };
             let slice = States::new(clock.clone(), items.drain(..length).collect());
-            self.step(turns, until, merge(slice)).await?;
+            self.step(permits, until, merge(slice)).await?;
         }
         Ok(())
     }
 
-    /// Runs `work` in its turn, or at `until`. The rest delays the next step and not the result of
-    /// this one.
-    async fn step<T>(&self, turns: usize, until: Instant, work: impl Future<Output = T>) -> T {
+    /// Runs `work` once it has `permits`, or at `until`. The rest delays the next step and not the
+    /// result of this one.
+    async fn step<T>(&self, permits: usize, until: Instant, work: impl Future<Output = T>) -> T {
         if !self.has_clients() {
             return work.await;
         }
 
-        let turns = u32::try_from(turns).unwrap_or(u32::MAX);
-        let turn = timeout_at(until, Arc::clone(&self.turns).acquire_many_owned(turns)).await;
+        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
+        let held = timeout_at(until, Arc::clone(&self.permits).acquire_many_owned(permits)).await;
 
         let began = Instant::now();
         let before = (self.requests)();
         let result = work.await;
 
-        // If clients' requests ran beside the work, the turn stays taken for a while.
+        // If clients' requests ran beside the work, the permits stay taken for a while.
         let met = u32::try_from((self.requests)().wrapping_sub(before)).unwrap_or(u32::MAX);
         if met > 0 {
             let rested =
                 patience().min(Instant::now() + began.elapsed() * met.min(ANTI_ENTROPY_RESTS_MAX));
             tokio::spawn(async move {
                 sleep_until(rested).await;
-                drop(turn);
+                drop(held);
             });
         }
         result
@@ -131,20 +131,20 @@ fn patience() -> Instant {
     Instant::now() + Duration::from_millis(ANTI_ENTROPY_PAGE_YIELD_MS_MAX)
 }
 
-/// How many of the first states make a slice, and the turns that they take.
+/// How many of the first states make a slice, and the permits that they take.
 fn slice_of(items: &[ItemState]) -> (usize, usize) {
     let mut length = 0;
-    let mut turns = 0;
+    let mut permits = 0;
     for state in items {
         let own = (state.bytes() * ANTI_ENTROPY_SLICE_ITEMS / ANTI_ENTROPY_SLICE_BYTES)
             .clamp(1, ANTI_ENTROPY_SLICE_ITEMS);
-        if turns + own > ANTI_ENTROPY_SLICE_ITEMS {
+        if permits + own > ANTI_ENTROPY_SLICE_ITEMS {
             break;
         }
         length += 1;
-        turns += own;
+        permits += own;
     }
-    (length, turns)
+    (length, permits)
 }
 
 #[cfg(test)]

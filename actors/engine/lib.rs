@@ -331,7 +331,7 @@ fn start_entropy(
     // The call is repeated until the shards are reported, so one that fails or overlaps is dropped.
     let reporting = Arc::new(tokio::sync::Mutex::new(()));
     let on_synced = Arc::new(move |version, synced| {
-        let Ok(turn) = Arc::clone(&reporting).try_lock_owned() else {
+        let Ok(guard) = Arc::clone(&reporting).try_lock_owned() else {
             return;
         };
         let control = control.clone();
@@ -340,7 +340,7 @@ fn start_entropy(
             if adoption::after_sync(&router, version, &synced).await {
                 control.synced(version, synced).await;
             }
-            drop(turn);
+            drop(guard);
         });
     });
 

@@ -3,7 +3,7 @@
 use crate::totals;
 use std::borrow::Cow;
 use std::pin::pin;
-use troupe_base::account::processor::in_turns;
+use troupe_base::account::processor::time_sliced;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, SortKey, WriterId};
 use troupe_control::layout::ShardSet;
 use troupe_quorum::ReadError;
@@ -128,7 +128,7 @@ impl<'r> PeerReads<'r> {
             };
             answer.encode()
         });
-        self.or_failed(in_turns(pin!(answer)).await)
+        self.or_failed(time_sliced(pin!(answer)).await)
     }
 
     async fn items_page(
@@ -153,7 +153,7 @@ impl<'r> PeerReads<'r> {
         let pages = local_replica::pages(shards, request, form, |vote| {
             encode_pages(&vote, shards.store().timelines().progress())
         });
-        self.or_failed(in_turns(pin!(pages)).await)
+        self.or_failed(time_sliced(pin!(pages)).await)
     }
 
     async fn partitions_page(
@@ -165,7 +165,7 @@ impl<'r> PeerReads<'r> {
         let range = self.or_malformed(range.open())?;
         let shards = self.router.shards();
         let page = local_replica::partitions(shards, bucket, &range, rows_max as usize);
-        self.or_failed(in_turns(pin!(page)).await.map(encode_partitions))
+        self.or_failed(time_sliced(pin!(page)).await.map(encode_partitions))
     }
 
     async fn changed_keys(
@@ -179,7 +179,7 @@ impl<'r> PeerReads<'r> {
         let page =
             local_replica::changed_keys(shards, PartitionHash(partition), &selection, marker);
 
-        match in_turns(pin!(page)).await {
+        match time_sliced(pin!(page)).await {
             Ok(page) => {
                 let answer = ChangedKeysAnswer {
                     upto: page.upto.as_deref(),

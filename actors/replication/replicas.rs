@@ -517,7 +517,7 @@ impl Replicas {
         range_read::read_logged(self.router(), partition, reader, limits, unread, emit).await
     }
 
-    /// Waits for the turn of a batch without conditions. Keep the result until the batch is
+    /// Waits until a batch without conditions is admitted. Keep the result until the batch is
     /// written.
     ///
     /// # Errors

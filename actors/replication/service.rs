@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::AbortHandle;
-use troupe_base::account::processor::in_turns;
+use troupe_base::account::processor::time_sliced;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::SIGNAL_RETRY_MS;
 use troupe_causality::SeenMarker;
@@ -259,7 +259,7 @@ impl Inner {
         }
 
         let shards = self.router.shards();
-        RegisterAnswer(in_turns(pin!(shards.ask_register(shard, request, false))).await)
+        RegisterAnswer(time_sliced(pin!(shards.ask_register(shard, request, false))).await)
     }
 
     async fn settle(
@@ -353,7 +353,7 @@ impl Inner {
 
         let hashes = match recent_keys(&changes) {
             Some(keys) if !keys.is_empty() => {
-                in_turns(pin!(local_replica::key_hashes(shards, partition, keys))).await
+                time_sliced(pin!(local_replica::key_hashes(shards, partition, keys))).await
             }
             Some(_) | None => Vec::new(),
         };

@@ -3,8 +3,8 @@
 //! actix drains an actor's mailbox before it runs anything else on the thread, and each clone of an
 //! address may exceed the mailbox's capacity. So the mailbox takes only the outcomes of work that
 //! the shard has begun, which that work bounds. Requests wait in a bounded channel, and the actor
-//! takes them in turns whenever its mailbox is empty. A flooded shard therefore handles its commits
-//! first, and yields to the other shards of its thread.
+//! takes them for one time slice whenever its mailbox is empty. A flooded shard therefore handles
+//! its commits first, and yields to the other shards of its thread.
 
 use super::batch_lookup::BatchLookup;
 use super::batch_sender::{BatchSender, OutgoingMerge, PeerAnswered};
@@ -59,8 +59,8 @@ pub(super) struct ShardActor {
     peer_answers: Arc<Recipient<PeerAnswered>>,
     /// The request that waits for the row check. No other is taken meanwhile.
     paused: Option<Box<ShardRequest>>,
-    /// Bytes of the new states that this turn has produced.
-    turn_bytes: usize,
+    /// Bytes of the new states that this time slice has produced.
+    time_slice_bytes: usize,
     publisher: Publisher,
     requests: BTreeMap<RequestId, PendingReply>,
     next_request: RequestId,
@@ -107,7 +107,7 @@ enum RowCheckResult {
 }
 
 /// Gives the actor its queued requests. actix polls it after the mailbox.
-struct RequestTurns(Inbox);
+struct InboxTask(Inbox);
 
 /// A request that waits for [`Effect::Answer`].
 struct PendingReply {
@@ -173,17 +173,17 @@ impl Actor for ShardActor {
     type Context = Context<Self>;
 }
 
-impl ActorFuture<ShardActor> for RequestTurns {
+impl ActorFuture<ShardActor> for InboxTask {
     type Output = ();
 
-    /// One turn: a bounded number of requests and bytes.
+    /// One time slice: a bounded number of requests and bytes.
     fn poll(
         mut self: Pin<&mut Self>,
         shard: &mut ShardActor,
         ctx: &mut Context<ShardActor>,
         task: &mut task::Context<'_>,
     ) -> Poll<()> {
-        shard.turn_bytes = 0;
+        shard.time_slice_bytes = 0;
         for _ in 0..Knob::ShardYieldMessages.or(SHARD_YIELD_MESSAGES) {
             // The result of the row check comes through the mailbox, so this is polled again after
             // it.
@@ -195,16 +195,16 @@ impl ActorFuture<ShardActor> for RequestTurns {
             };
 
             let account = request.account();
-            let before = shard.turn_bytes;
+            let before = shard.time_slice_bytes;
             shard.handle(request, ctx);
-            self.0.charge(account, shard.turn_bytes - before);
-            if shard.turn_bytes >= SHARD_YIELD_BYTES {
+            self.0.charge(account, shard.time_slice_bytes - before);
+            if shard.time_slice_bytes >= SHARD_YIELD_BYTES {
                 break;
             }
         }
 
-        // A task that simply woke itself would get 30 turns for each turn of a shard that another
-        // thread has woken.
+        // A task that simply woke itself would get 30 times as many time slices as a shard that
+        // another thread has woken.
         ctx.wait(tokio::task::yield_now().into_actor(shard));
         Poll::Pending
     }
@@ -300,7 +300,7 @@ impl ShardActor {
             let (actor, mailbox) = channel(0);
             let actor = Addr::new(actor);
             let mut ctx = Context::with_receiver(mailbox);
-            ctx.spawn(RequestTurns(Inbox::new(requests, sorted)));
+            ctx.spawn(InboxTask(Inbox::new(requests, sorted)));
 
             let change_logs = Arc::clone(&services.change_logs);
             let actor = ShardActor {
@@ -311,7 +311,7 @@ impl ShardActor {
                 peer_answers: Arc::new(actor.clone().recipient()),
                 address: Arc::new(ShardAddress { actor, change_logs }),
                 paused: None,
-                turn_bytes: 0,
+                time_slice_bytes: 0,
                 publisher,
                 requests: BTreeMap::new(),
                 next_request: RequestId(0),
@@ -431,7 +431,7 @@ impl ShardActor {
             bytes > SMALL_WRITE_COST_MAX && account.is_some_and(Account::is_user);
         if is_large_user_write && self.is_half_full() {
             // Staging has done the work, so the user is charged for it.
-            self.turn_bytes += bytes;
+            self.time_slice_bytes += bytes;
             return answer.send(Err(WriteError::Overloaded));
         }
 
@@ -501,7 +501,7 @@ impl ShardActor {
             Ok(staged) => staged,
             Err(error) => return answer.send(Err(error)),
         };
-        self.turn_bytes = self.turn_bytes.saturating_add(staged.bytes());
+        self.time_slice_bytes = self.time_slice_bytes.saturating_add(staged.bytes());
 
         if staged.needs_committer() {
             let Some(permit) = self.services.committer.reserve(staged.bytes()) else {

@@ -48,7 +48,7 @@ pub(super) struct OutgoingMerge {
 }
 
 /// Collects what the shards of one thread send, and sends it once the shards that are ready have
-/// had their turns.
+/// had their time slices.
 pub(super) struct BatchSender {
     sender: Arc<MergeSender>,
     peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
@@ -254,7 +254,7 @@ impl BatchSender {
     }
 }
 
-/// A thread may stop between a shard's turn and the flush. Its links have closed by then.
+/// A thread may stop between a shard's time slice and the flush. Its links have closed by then.
 impl Drop for BatchSender {
     fn drop(&mut self) {
         self.flush_within_node();

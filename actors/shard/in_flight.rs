@@ -13,8 +13,8 @@ use troupe_base::mutation;
 use troupe_causality::Dot;
 use troupe_control::layout::{Layout, ReplicaSet};
 
-/// Frees the node that an empty map keeps. By the shard's next turn that memory would be out of the
-/// cache, whereas the allocator hands out what another shard has just freed.
+/// Frees the node that an empty map keeps. By the shard's next time slice that memory would be out
+/// of the cache, whereas the allocator hands out what another shard has just freed.
 pub(super) fn free_if_empty<K, V>(map: &mut BTreeMap<K, V>) {
     if map.is_empty() {
         map.clear();

@@ -1,8 +1,8 @@
 //! The order in which a shard takes its requests.
 //!
-//! Requests are taken as they arrive. Once others wait behind a user's write, they are sorted by
-//! account, and the accounts take turns until none is left. Only writes of clients change their
-//! places, which is the same as if they had arrived at another time.
+//! Requests are taken as they arrive. Once others wait behind a user's write, they go through a
+//! fair queue of their accounts, until none is left. Only writes of clients change their places,
+//! which is the same as if they had arrived at another time.
 
 use super::WriteError;
 use super::request::ShardRequest;

@@ -145,7 +145,7 @@ impl Readers {
     }
 
     /// Like [`Readers::run`], for work that keeps a processor busy. One runs at a time, a pause
-    /// follows it, and accounts take turns.
+    /// follows it, and accounts are queued fairly.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`] if it panics, or after [`DISK_READ_TIMEOUT_S`].
@@ -154,8 +154,8 @@ impl Readers {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StoreError> {
         let run = async {
-            let turn = self.0.long_work.acquire(current_account(), 1, 1).await;
-            // The job keeps the turn, because it goes on when its caller gives up.
+            let permit = self.0.long_work.acquire(current_account(), 1, 1).await;
+            // The job keeps the permit, because it goes on when its caller gives up.
             let runtime = Handle::current();
             let job = move || {
                 let began = monotonic_now();
@@ -163,7 +163,7 @@ impl Readers {
                 let pause = pause_for_share(began, LONG_READ_PAUSE_FACTOR);
                 runtime.spawn(async move {
                     sleep(pause).await;
-                    drop(turn);
+                    drop(permit);
                 });
                 result
             };
@@ -250,12 +250,12 @@ async fn yield_to_cached_requests() {
     let account = current_account();
     // A task of its own, because a response whose client stalls is not polled, and would keep its
     // permit.
-    let turn = tokio::spawn(async move {
+    let task = tokio::spawn(async move {
         let _permit = resuming.acquire(account, 1, 1).await;
         tokio::task::yield_now().await;
     });
     // It fails only if the runtime stops.
-    let _ = turn.await;
+    let _ = task.await;
 }
 
 impl<T> Queued<T> {

@@ -52,7 +52,7 @@ impl Default for WriteAdmission {
 }
 
 impl WriteAdmission {
-    /// Waits for the turn of a write. `requests` counts the requests that have reached the node's
+    /// Waits until a write is admitted. `requests` counts the requests that have reached the node's
     /// shards.
     pub(crate) async fn enter(
         &self,
@@ -69,7 +69,7 @@ impl WriteAdmission {
             return Ok(None);
         }
 
-        let turn = async move {
+        let admitted = async move {
             if expected < LARGE_WRITE_COST_MIN {
                 let permit = self
                     .medium
@@ -95,7 +95,7 @@ impl WriteAdmission {
         };
 
         // Boxed, so that a small write carries no timer.
-        Box::pin(timeout(Duration::from_secs(ADMISSION_TIMEOUT_S), turn))
+        Box::pin(timeout(Duration::from_secs(ADMISSION_TIMEOUT_S), admitted))
             .await
             .map(Some)
             .map_err(|_| NotAdmitted)
@@ -176,8 +176,8 @@ mod tests {
         let requests = Cell::new(0);
         let is_admitted = async |arrivals: u64| {
             let count = || requests.replace(requests.get() + arrivals);
-            let turn = admission.enter(Some(KEY.user("app", "eve")), || SECOND, count);
-            timeout(Duration::from_millis(600), turn).await.is_ok()
+            let admitted = admission.enter(Some(KEY.user("app", "eve")), || SECOND, count);
+            timeout(Duration::from_millis(600), admitted).await.is_ok()
         };
         assert!(is_admitted(1).await && is_admitted(0).await);
         assert!(!is_admitted(1).await && is_admitted(1).await);

@@ -79,7 +79,7 @@ impl<C> Backlog<C> {
             return Vec::new();
         };
 
-        // The accounts take turns, each charged for what it adds.
+        // The accounts are served fairly, each charged for what it adds.
         let is_shared =
             first.is_some_and(Account::is_user) || self.queue.len_of(first) < self.queue.len();
         let mut group = Vec::new();

@@ -12,7 +12,7 @@
 //! |---|---|
 //! | `route` | [`Transactions`], which brings a transaction to the shard's leader |
 //! | `succession` | ranks the leaders, and decides when one steps down or yields |
-//! | `admission` | lets the large writes of users in by turns |
+//! | `admission` | admits the large writes of users through a fair queue |
 //! | [`batch_gate`] | holds back a bucket's batches while a backup reads its last changes |
 //! | `take`, `candidates`, `take_waiter` | finds the candidates of takes, keeps them current, and waits until there are some |
 //! | `backlog` | the leader's queue, which is fair between accounts |

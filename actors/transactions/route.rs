@@ -77,10 +77,10 @@ impl Transactions {
         parts: &[BatchPart],
     ) -> Result<Option<AdmittedWrite>, WriteError> {
         let requests = || self.router.shards().client_requests();
-        let turn = self
+        let admitted = self
             .admission
             .enter(current_account(), || cost_of(parts), requests);
-        turn.await.map_err(|NotAdmitted| WriteError::Overloaded)
+        admitted.await.map_err(|NotAdmitted| WriteError::Overloaded)
     }
 
     /// Begins or ends a hold of batches at `nodes`. It reads through leaders to settle unknown
@@ -154,7 +154,7 @@ impl Transactions {
     ) -> RequestOutcome {
         let router = &self.router;
         let shard = transaction.partition.shard();
-        let _turn = self
+        let _admitted = self
             .admit(transaction)
             .await
             .map_err(|NotAdmitted| WriteError::NotAdmitted)?;
@@ -220,7 +220,7 @@ impl Transactions {
         }
     }
 
-    /// Waits for the transaction's turn. It gives up early while a backup holds the bucket's
+    /// Waits until the transaction is admitted. It gives up early while a backup holds the bucket's
     /// batches, because the hold waits for the transactions that are under way.
     async fn admit(&self, transaction: &Transaction) -> Result<Option<AdmittedWrite>, NotAdmitted> {
         let cost = || self.leaders.cost(transaction);

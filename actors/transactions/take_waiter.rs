@@ -34,7 +34,7 @@ pub struct TakeWaiter {
     source: TakeSource,
     line: WaiterLine,
     /// Set once this waiter is the first in line.
-    turn: Option<OwnedMutexGuard<Option<QuorumSubscription>>>,
+    front: Option<OwnedMutexGuard<Option<QuorumSubscription>>>,
 }
 
 impl WaiterLines {
@@ -55,7 +55,7 @@ impl WaiterLines {
             lines: self.clone(),
             source,
             line: Arc::clone(line),
-            turn: None,
+            front: None,
         }
     }
 }
@@ -67,10 +67,10 @@ impl TakeWaiter {
     /// # Errors
     /// As [`QuorumSubscription::new`].
     pub async fn ready(&mut self) -> Result<(), ReadError> {
-        let was_first = self.turn.is_some();
-        let subscription = match &mut self.turn {
-            Some(turn) => &mut **turn,
-            turn => &mut **turn.insert(Arc::clone(&self.line).lock_owned().await),
+        let was_first = self.front.is_some();
+        let subscription = match &mut self.front {
+            Some(front) => &mut **front,
+            front => &mut **front.insert(Arc::clone(&self.line).lock_owned().await),
         };
         // A waiter that has just moved up tries at once, because the one before it may have left
         // items.

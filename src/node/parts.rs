@@ -49,7 +49,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub(super) struct Sample<T> {
     state: Progress<SampleState<T>>,
     /// Held by the thread that reads.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    reader: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone, Default)]
@@ -74,7 +74,7 @@ impl<T: Clone + Send + 'static> Sample<T> {
         }
 
         let reading = async move {
-            let turn = Arc::clone(&self.turn).lock_owned().await;
+            let guard = Arc::clone(&self.reader).lock_owned().await;
             let read = move || {
                 self.state.lock().reading_since = Some(monotonic_now());
                 let latest = read();
@@ -82,7 +82,7 @@ impl<T: Clone + Send + 'static> Sample<T> {
                     latest,
                     reading_since: None,
                 };
-                drop(turn);
+                drop(guard);
             };
             blocking::run(read).await
         };
@@ -108,7 +108,7 @@ mod tests {
         sample.clone().refresh(|| 9).await;
         assert_eq!(sample.latest(), 0);
         release.send(1).unwrap();
-        drop(sample.turn.lock().await);
+        drop(sample.reader.lock().await);
         assert_eq!(sample.latest(), 1);
     }
 }

@@ -1,6 +1,6 @@
 //! Divides the time of a thread among accounts.
 //!
-//! Work that can be long runs [`in_turns`]. Each poll of it is a *slice*, whose time is measured.
+//! Work that can be long is [`time_sliced`]. Each poll of it is a *slice*, whose time is measured.
 //! When the slices of a round have had [`PROCESSOR_ROUND_US`], further ones wait in a
 //! [`FairQueue`]. The thread then looks at its sockets and serves the short requests, which never
 //! queue, before it begins the next round.
@@ -17,15 +17,15 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 thread_local! {
-    /// `None` on a thread that does not [`take_turns`], and during a slice.
+    /// `None` on a thread without [`run_scheduler`], and during a slice.
     static SCHEDULER: RefCell<Option<Box<Scheduler>>> = const { RefCell::new(None) };
 }
 
-/// The future of [`in_turns`].
+/// The future of [`time_sliced`].
 #[must_use]
-pub struct InTurns<F> {
+pub struct TimeSliced<F> {
     work: F,
-    turn: Option<oneshot::Receiver<()>>,
+    wakeup: Option<oneshot::Receiver<()>>,
     last_slice_us: u64,
     spent_us: u64,
 }
@@ -37,7 +37,7 @@ struct Scheduler {
     /// The slices of this round, and their time.
     slices: u64,
     spent_us: u64,
-    /// The task of [`take_turns`], while nothing waits.
+    /// The task of [`run_scheduler`], while nothing waits.
     sleeping: Option<Waker>,
 }
 
@@ -46,10 +46,10 @@ struct Restore(Option<Box<Scheduler>>);
 
 /// Runs `work` on the current account's share of this thread. Long work must yield now and then,
 /// which ends a slice.
-pub fn in_turns<F: Future + Unpin>(work: F) -> InTurns<F> {
-    InTurns {
+pub fn time_sliced<F: Future + Unpin>(work: F) -> TimeSliced<F> {
+    TimeSliced {
         work,
-        turn: None,
+        wakeup: None,
         last_slice_us: 0,
         spent_us: 0,
     }
@@ -57,7 +57,7 @@ pub fn in_turns<F: Future + Unpin>(work: F) -> InTurns<F> {
 
 /// Runs the rounds of this thread until it is dropped. Spawn it on a single-threaded runtime, in
 /// the same way as the tasks that serve requests. Without it, no slice waits.
-pub async fn take_turns() {
+pub async fn run_scheduler() {
     let _restore = Restore(SCHEDULER.replace(Some(Box::default())));
     loop {
         let spent_us = poll_fn(|context| {
@@ -72,33 +72,33 @@ pub async fn take_turns() {
     }
 }
 
-impl<F> InTurns<F> {
-    /// The time of its slices so far. Zero on a thread that does not [`take_turns`].
+impl<F> TimeSliced<F> {
+    /// The time of its slices so far. Zero on a thread without [`run_scheduler`].
     pub fn spent(&self) -> Duration {
         Duration::from_micros(self.spent_us)
     }
 }
 
-impl<F: Future + Unpin> Future for InTurns<F> {
+impl<F: Future + Unpin> Future for TimeSliced<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        let InTurns {
+        let TimeSliced {
             work,
-            turn,
+            wakeup,
             last_slice_us,
             spent_us,
         } = self.get_mut();
 
-        if turn.is_none() {
-            *turn =
+        if wakeup.is_none() {
+            *wakeup =
                 with_scheduler(|it| it.queue_if_busy(current_account(), *last_slice_us)).flatten();
         }
-        if let Some(turn) = turn {
-            // It fails if the thread no longer takes turns.
-            let _ = ready!(Pin::new(turn).poll(context));
+        if let Some(wakeup) = wakeup {
+            // It fails if the thread's scheduler has ended.
+            let _ = ready!(Pin::new(wakeup).poll(context));
         }
-        let has_waited = turn.take().is_some();
+        let has_waited = wakeup.take().is_some();
 
         // Work within this slice finds no scheduler, so it does not queue again.
         let mut scheduler = Restore(SCHEDULER.take());
@@ -130,10 +130,10 @@ impl Scheduler {
         if self.waiting.is_empty() && self.spent_us < PROCESSOR_ROUND_US {
             return None;
         }
-        let (begin, turn) = oneshot::channel();
+        let (begin, wakeup) = oneshot::channel();
         self.waiting.push(account, (last_slice_us, begin));
         self.sleeping.take().into_iter().for_each(Waker::wake);
-        Some(turn)
+        Some(wakeup)
     }
 
     /// The time of this round so far, once a slice waits.
@@ -199,14 +199,14 @@ mod tests {
         });
         on_account(
             Some(Account::of_key([1; 12]).user("app", user)),
-            in_turns(in_turns(work)),
+            time_sliced(time_sliced(work)),
         )
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_user_passes_the_woken_polls_of_another_and_a_stalled_response_delays_nobody() {
         simulate_clocks(WallMs(0));
-        tokio::spawn(take_turns());
+        tokio::spawn(run_scheduler());
         tokio::spawn(async {}).await.unwrap();
         let (note, order) = mpsc::channel();
         assert!(
@@ -231,10 +231,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn work_is_charged_for_running_and_not_for_waiting() {
         simulate_clocks(WallMs(0));
-        tokio::spawn(take_turns());
+        tokio::spawn(run_scheduler());
         tokio::spawn(async {}).await.unwrap();
         let slice = Duration::from_micros(PROCESSOR_ROUND_US);
-        let mut work = in_turns(Box::pin(async {
+        let mut work = time_sliced(Box::pin(async {
             for _ in 0..2 {
                 tokio::time::advance(slice).now_or_never();
                 tokio::time::sleep(100 * slice).await;
@@ -251,7 +251,7 @@ mod tests {
             slices: 1,
             ..Scheduler::default()
         };
-        let _turns: Vec<_> = (0..20)
+        let _wakeups: Vec<_> = (0..20)
             .map(|_| scheduler.queue_if_busy(None, PROCESSOR_ROUND_US))
             .collect();
         scheduler.begin_round(0);

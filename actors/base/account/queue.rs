@@ -30,15 +30,15 @@ type Label = Option<Account>;
 /// A leaf has items, and a fork has branches.
 #[derive(Debug)]
 struct Branch<T> {
-    /// The virtual time of its next turn in its parent, and a serial number that orders equal
+    /// The virtual time at which its parent serves it next, and a serial number that orders equal
     /// times.
-    turn: (u64, u64),
+    start_tag: (u64, u64),
     was_charged: bool,
     /// The items in it and below it.
     len: usize,
     items: VecDeque<(Option<Account>, T)>,
     branches: BTreeMap<Label, Box<Branch<T>>>,
-    /// The branches with items, by their turns.
+    /// The branches with items, by their start tags.
     ready: BTreeSet<((u64, u64), Label)>,
     /// The others. They are forgotten when the virtual time has passed them.
     idle: BTreeSet<((u64, u64), Label)>,
@@ -91,12 +91,13 @@ impl<T> FairQueue<T> {
         branch.items.front().map(|(account, item)| (*account, item))
     }
 
-    /// Takes the item whose turn it is. Accounts that were charged the same alternate.
+    /// Takes the next item of the branch with the lowest start tag. Accounts that were charged the
+    /// same alternate.
     pub fn pop(&mut self) -> Option<(Option<Account>, T)> {
         self.0.pop()
     }
 
-    /// Delays the account's next turn until the others have used as much. `cost` is that of an item
+    /// Delays the account's next item until the others have used as much. `cost` is that of an item
     /// that was popped, in any unit that the queue's owner uses throughout.
     pub fn charge(&mut self, account: Option<Account>, cost: u64) {
         self.0.edit(path(account), cost, |_| {});
@@ -109,7 +110,7 @@ impl<T> FairQueue<T> {
         while let Some(longest) = branch
             .branches
             .values()
-            .max_by_key(|branch| (branch.len, branch.turn))
+            .max_by_key(|branch| (branch.len, branch.start_tag))
         {
             branch = longest;
         }
@@ -117,7 +118,7 @@ impl<T> FairQueue<T> {
         self.0.edit(path(account), 0, VecDeque::pop_back)
     }
 
-    /// Takes the items for which `is_taken` holds. The other items keep their turns.
+    /// Takes the items for which `is_taken` holds. The other items keep their places.
     pub fn extract(&mut self, mut is_taken: impl FnMut(&T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
         self.0.extract(&mut is_taken, &mut taken);
@@ -135,7 +136,7 @@ fn path(account: Option<Account>) -> impl Iterator<Item = Label> {
 impl<T> Branch<T> {
     fn new() -> Branch<T> {
         Branch {
-            turn: (0, 0),
+            start_tag: (0, 0),
             was_charged: false,
             len: 0,
             items: VecDeque::new(),
@@ -161,7 +162,7 @@ impl<T> Branch<T> {
         };
 
         let (is_first_charge, result) = self.update(label, |branch| {
-            branch.turn.0 = branch.turn.0.saturating_add(cost);
+            branch.start_tag.0 = branch.start_tag.0.saturating_add(cost);
             let is_first_charge = cost > 0 && !branch.was_charged;
             branch.was_charged |= is_first_charge;
             (is_first_charge, branch.edit(path, cost, change))
@@ -185,7 +186,7 @@ impl<T> Branch<T> {
         self.serial += 1;
         let serial = self.serial;
         self.update(label, |branch| {
-            branch.turn.1 = serial;
+            branch.start_tag.1 = serial;
             branch.pop()
         })
     }
@@ -211,11 +212,11 @@ impl<T> Branch<T> {
             .entry(label)
             .or_insert_with(|| Box::new(Branch::new()));
 
-        // A branch that was idle has saved up no credit: its turn is now at the earliest.
-        if !self.ready.remove(&(branch.turn, label)) {
-            self.idle.remove(&(branch.turn, label));
+        // A branch that was idle has saved up no credit: it starts now at the earliest.
+        if !self.ready.remove(&(branch.start_tag, label)) {
+            self.idle.remove(&(branch.start_tag, label));
             self.serial += 1;
-            branch.turn = (branch.turn.0.max(self.now), self.serial);
+            branch.start_tag = (branch.start_tag.0.max(self.now), self.serial);
         }
 
         self.len -= branch.len;
@@ -223,10 +224,10 @@ impl<T> Branch<T> {
         self.len += branch.len;
 
         if branch.len > 0 {
-            self.ready.insert((branch.turn, label));
+            self.ready.insert((branch.start_tag, label));
         } else {
             branch.items.shrink_to(1);
-            self.idle.insert((branch.turn, label));
+            self.idle.insert((branch.start_tag, label));
         }
 
         // An idle branch is kept only for its debt, and only a bounded number of them.
@@ -240,12 +241,12 @@ impl<T> Branch<T> {
         debug_assert_eq!(
             self.ready.len() + self.idle.len(),
             self.branches.len(),
-            "each branch has one turn"
+            "each branch has one start tag"
         );
         debug_assert_eq!(
             self.ready.is_empty(),
             self.len == 0,
-            "each waiting item gets a turn"
+            "each waiting item can be reached"
         );
         result
     }
@@ -370,17 +371,17 @@ mod tests {
     }
 
     /// Serves items that are their own costs.
-    fn serve(queue: &mut FairQueue<u64>, turns: usize) -> Vec<u64> {
-        let turn = |_| {
+    fn serve(queue: &mut FairQueue<u64>, count: usize) -> Vec<u64> {
+        let next = |_| {
             let (account, cost) = queue.pop().unwrap();
             queue.charge(account, cost);
             cost
         };
-        (0..turns).map(turn).collect()
+        (0..count).map(next).collect()
     }
 
     #[test]
-    fn accounts_get_equal_costs_and_not_equal_turns() {
+    fn accounts_get_equal_costs_and_not_equal_counts() {
         let mut queue = FairQueue::default();
         (0..9).for_each(|_| queue.push(user(0), 30));
         (0..9).for_each(|_| queue.push(user(1), 10));

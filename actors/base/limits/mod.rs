@@ -7,6 +7,7 @@
 mod anti_entropy;
 mod committer;
 mod control;
+mod fair_queueing;
 mod items;
 mod maintenance;
 mod membership;
@@ -15,11 +16,11 @@ mod shards;
 mod store;
 mod time;
 mod transport;
-mod turns;
 
 pub use anti_entropy::*;
 pub use committer::*;
 pub use control::*;
+pub use fair_queueing::*;
 pub use items::*;
 pub use maintenance::*;
 pub use membership::*;
@@ -28,4 +29,3 @@ pub use shards::*;
 pub use store::*;
 pub use time::*;
 pub use transport::*;
-pub use turns::*;

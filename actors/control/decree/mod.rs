@@ -32,8 +32,8 @@
 //!
 //! * *A lost promise may still be in flight* to a proposer that no other node knows of. The
 //!   recovery ballot is therefore in a new *era*, above every ballot that the acceptor can have
-//!   promised: proposers increment the turn by one, and only a recovery begins an era. Any majority
-//!   that includes the old promise also includes a voter that now refuses its ballot.
+//!   promised: proposers increment the counter by one, and only a recovery begins an era. Any
+//!   majority that includes the old promise also includes a voter that now refuses its ballot.
 //! * If the other voters accepted a decree, it may have been chosen, and the acceptor may have made
 //!   a promise for the next number. It then recovers that number too.
 //! * The first decree has no voters to ask. A node that is wiped before the first decree counts as
@@ -82,16 +82,16 @@ impl Decree {
     }
 }
 
-/// The turns of an era, a power of two. Proposers take at most four a second, and seldom more than
-/// two for one decree.
-const ERA_TURNS: u32 = 1 << 16;
+/// The counter values of an era, a power of two. Proposers use at most four a second, and seldom
+/// more than two for one decree.
+const ERA_LENGTH: u32 = 1 << 16;
 
 /// Orders proposals. No two proposers use the same one, nor one proposer for two proposals.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The upper half is the turn, which is above that of every round that the proposer has seen.
+    /// The upper half is a counter, which is above that of every round that the proposer has seen.
     /// The lower half is the proposer's attempt, because each new proposal, also after a restart,
-    /// begins with turn 1.
+    /// begins to count at 1.
     pub round: u64,
     /// The proposer.
     pub node: NodeId,
@@ -104,21 +104,21 @@ impl Ballot {
         node: NodeId([0; 32]),
     };
 
-    fn of_attempt(turn: u32, attempt: u32, node: NodeId) -> Ballot {
+    fn of_attempt(counter: u32, attempt: u32, node: NodeId) -> Ballot {
         Ballot {
-            round: u64::from(turn) << 32 | u64::from(attempt),
+            round: u64::from(counter) << 32 | u64::from(attempt),
             node,
         }
     }
 
-    /// The first ballot of the era after that of `greatest`. Proposers that increment the turn
+    /// The first ballot of the era after that of `greatest`. Proposers that increment the counter
     /// never reach it.
     fn of_next_era(greatest: Ballot, node: NodeId) -> Ballot {
-        let end_of_era = Ballot::turn(greatest.round) | (ERA_TURNS - 1);
+        let end_of_era = Ballot::counter(greatest.round) | (ERA_LENGTH - 1);
         Ballot::of_attempt(end_of_era.saturating_add(1), 0, node)
     }
 
-    fn turn(round: u64) -> u32 {
+    fn counter(round: u64) -> u32 {
         (round >> 32) as u32
     }
 }

@@ -233,12 +233,12 @@ impl Proposer {
     }
 
     fn try_above(&mut self, round: u64) -> bool {
-        // No proposer reaches the highest turn by incrementing, so such a round is ignored.
-        let Some(turn) = Ballot::turn(round.max(self.ballot.round)).checked_add(1) else {
+        // No proposer reaches the highest counter by incrementing, so such a round is ignored.
+        let Some(counter) = Ballot::counter(round.max(self.ballot.round)).checked_add(1) else {
             return false;
         };
         debug_assert!(self.chosen().is_none(), "no ballot follows a choice");
-        self.ballot = Ballot::of_attempt(turn, self.attempt, self.node);
+        self.ballot = Ballot::of_attempt(counter, self.attempt, self.node);
         self.promises.clear();
         self.accepted_by.clear();
         self.state = BallotState::Preparing;

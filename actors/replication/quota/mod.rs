@@ -218,17 +218,17 @@ impl TrackedScope {
     }
 
     fn count_in_background(self: &Arc<Self>, router: &Arc<Router>) {
-        if let Ok(turn) = Arc::clone(&self.counting).try_lock_owned() {
+        if let Ok(guard) = Arc::clone(&self.counting).try_lock_owned() {
             router.spawn(on_account(
                 current_account(),
-                Arc::clone(self).count(Arc::clone(router), turn),
+                Arc::clone(self).count(Arc::clone(router), guard),
             ));
         }
     }
 
     /// Waits for a count that begins after the first `counts_begun`. Concurrent writes share it.
     async fn count_after(self: &Arc<Self>, router: &Arc<Router>, counts_begun: u64) {
-        let turn = Arc::clone(&self.counting).lock_owned().await;
+        let guard = Arc::clone(&self.counting).lock_owned().await;
         let usage = *self.usage();
         if usage.counts_begun() == counts_begun
             && usage.recount(self.now_ms(), true) == Recount::BeforeTheWrite
@@ -237,12 +237,12 @@ impl TrackedScope {
                 tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             }
             // The task outlives a client that hangs up. It fails only if the node stops.
-            let count = Arc::clone(self).count(Arc::clone(router), turn);
+            let count = Arc::clone(self).count(Arc::clone(router), guard);
             let _ = router.spawn(on_account(current_account(), count)).await;
         }
     }
 
-    async fn count(self: Arc<Self>, router: Arc<Router>, _turn: OwnedMutexGuard<()>) {
+    async fn count(self: Arc<Self>, router: Arc<Router>, _guard: OwnedMutexGuard<()>) {
         self.usage().begin_count();
 
         // A prefix is counted from the rows of its partitions. Whole buckets have their totals in

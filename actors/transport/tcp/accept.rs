@@ -36,11 +36,11 @@ pub(super) async fn accept_links(
             return log::error!("the RPC port accepts no connections, restart the node: {error}");
         }
     };
-    let mut turns = tokio::time::interval(Duration::from_secs(1) / HANDSHAKES_PER_SECOND_MAX);
-    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(Duration::from_secs(1) / HANDSHAKES_PER_SECOND_MAX);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let acceptor = Arc::new(HandshakeAcceptor {
         handshake,
-        turns: Mutex::new(turns),
+        ticks: Mutex::new(ticks),
         hand_over,
     });
     tokio::select! {
@@ -69,7 +69,7 @@ pub(super) async fn verify_all(
 struct HandshakeAcceptor {
     handshake: Handshake,
     /// One tick for each TLS handshake. The mutex serves waiters in order of arrival.
-    turns: Mutex<Interval>,
+    ticks: Mutex<Interval>,
     hand_over: Sender<ProvenConnection>,
 }
 
@@ -117,7 +117,7 @@ impl HandshakeAcceptor {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
             unproven.is_silent.store(false, Ordering::Relaxed);
-            self.turns.lock().await.tick().await;
+            self.ticks.lock().await.tick().await;
             self.handshake.verify(Box::new(tcp)).await
         });
         match verified.await {

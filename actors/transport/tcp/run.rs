@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
-use troupe_base::account::processor::take_turns;
+use troupe_base::account::processor::run_scheduler;
 use troupe_base::clock;
 use troupe_base::limits::{HANDSHAKES_MAX, LINK_TICK_MS};
 use troupe_base::wake::batch_wakes;
@@ -20,7 +20,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// [`run`], on a thread that does nothing else.
 pub(super) async fn run_on_own_thread(handshake: Handshake, proven: Receiver<ProvenConnection>) {
     tokio::spawn(batch_wakes());
-    tokio::spawn(take_turns());
+    tokio::spawn(run_scheduler());
     run(handshake, proven).await;
 }
 

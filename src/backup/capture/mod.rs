@@ -201,7 +201,7 @@ impl<'a> Run<'a> {
         };
 
         // A new bucket does not wait for the daily scan of a large one.
-        let turns = [Semaphore::new(1), Semaphore::new(1)];
+        let permits = [Semaphore::new(1), Semaphore::new(1)];
         let all_scanned = Notify::new();
         let mut scans = FuturesUnordered::new();
         let newest = Cell::new(None);
@@ -237,7 +237,7 @@ impl<'a> Run<'a> {
             newest.set(state.written.as_ref().map(|(backup, _)| backup.manifest));
             let orders = state.order_scans();
             if !orders.is_empty() {
-                scans.push(self.scan_all(orders, &turns));
+                scans.push(self.scan_all(orders, &permits));
             }
         }
     }
@@ -295,7 +295,7 @@ impl<'a> Run<'a> {
     async fn scan_all(
         self,
         orders: Vec<ScanOrder>,
-        turns: &[Semaphore; 2],
+        permits: &[Semaphore; 2],
     ) -> Result<(), BackupError> {
         let Run {
             cluster,
@@ -315,7 +315,7 @@ impl<'a> Run<'a> {
             mut done,
         } in orders
         {
-            let _turn = turns[usize::from(is_urgent)].acquire().await;
+            let _permit = permits[usize::from(is_urgent)].acquire().await;
             let scanner = Scanner {
                 cluster,
                 repository: leases.repository,

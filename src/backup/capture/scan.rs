@@ -44,7 +44,7 @@ impl Scanner<'_> {
             let stored = match self.find(&group).await? {
                 Some(stored) => stored,
                 None => {
-                    let _turn = reads.acquire().await;
+                    let _permit = reads.acquire().await;
                     self.store(&group).await?
                 }
             };

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use troupe_base::account::{Account, LargerHolder, Ledger};
 use troupe_base::clock::monotonic_now;
-use waiters::{EstimateTurn, Waiters};
+use waiters::{EstimatePermit, Waiters};
 
 /// The account of all unauthenticated clients.
 pub(crate) const STRANGERS: Account = Account::of_key(*b"any stranger");
@@ -113,7 +113,7 @@ pub struct Share {
     /// The number in the key of its entry.
     number: u64,
     /// Held while the amount is an estimate.
-    turn: Option<EstimateTurn>,
+    permit: Option<EstimatePermit>,
     budget: Arc<Budget>,
 }
 
@@ -148,7 +148,7 @@ impl Budget {
             payer,
             amount: 0,
             number: 0,
-            turn: None,
+            permit: None,
             budget: Arc::clone(self),
         }
     }
@@ -385,7 +385,7 @@ impl Share {
         } else {
             0
         });
-        self.turn = None;
+        self.permit = None;
     }
 
     /// Keeps the estimated bytes but closes the estimate, so that other responses proceed while
@@ -405,12 +405,12 @@ impl Share {
         self.grow_to(amount)
     }
 
-    /// Waits for a turn, and keeps it if there is room for `bytes`.
+    /// Waits for a permit, and keeps it if there is room for `bytes`.
     async fn open_estimate(&mut self, bytes: usize, urgency: Urgency) -> bool {
         let budget = Arc::clone(&self.budget);
-        let turn = budget.waiters.turn(self.payer.account).await;
-        let is_open = turn.is_some() && budget.grow(self, bytes, urgency);
-        self.turn = if is_open { turn } else { None };
+        let permit = budget.waiters.permit(self.payer.account).await;
+        let is_open = permit.is_some() && budget.grow(self, bytes, urgency);
+        self.permit = if is_open { permit } else { None };
         is_open
     }
 

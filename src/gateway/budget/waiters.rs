@@ -1,4 +1,4 @@
-//! The responses that wait for a budget: for a turn to open an estimate, and for room.
+//! The responses that wait for a budget: for a permit to open an estimate, and for room.
 //!
 //! Each waiter is a request, so the connection limit bounds their number.
 
@@ -14,15 +14,15 @@ pub(super) struct Waiters(Mutex<WaitersState>);
 #[derive(Debug, Default)]
 struct WaitersState {
     open_estimates: usize,
-    for_turn: FairQueue<oneshot::Sender<EstimateTurn>>,
+    for_permit: FairQueue<oneshot::Sender<EstimatePermit>>,
     /// The length and the front of each account's line. Only the front asks for room, so an account
-    /// that has none takes few turns.
+    /// without room takes few permits.
     for_room: BTreeMap<Account, (usize, Arc<tokio::sync::Mutex<()>>)>,
 }
 
 /// The right to have an estimate open. It passes to the next waiter on drop.
 #[derive(Debug)]
-pub(super) struct EstimateTurn(Arc<Waiters>);
+pub(super) struct EstimatePermit(Arc<Waiters>);
 
 /// A place among the responses of one account that wait for room.
 pub(super) struct PlaceInLine<'w> {
@@ -32,15 +32,15 @@ pub(super) struct PlaceInLine<'w> {
 }
 
 impl Waiters {
-    pub(super) async fn turn(self: &Arc<Waiters>, account: Account) -> Option<EstimateTurn> {
+    pub(super) async fn permit(self: &Arc<Waiters>, account: Account) -> Option<EstimatePermit> {
         let granted = {
             let mut state = self.lock();
             if state.open_estimates < ESTIMATES_MAX {
                 state.open_estimates += 1;
-                return Some(EstimateTurn(Arc::clone(self)));
+                return Some(EstimatePermit(Arc::clone(self)));
             }
             let (sender, granted) = oneshot::channel();
-            state.for_turn.push(Some(account), sender);
+            state.for_permit.push(Some(account), sender);
             granted
         };
         granted.await.ok()
@@ -76,23 +76,23 @@ impl Drop for PlaceInLine<'_> {
     }
 }
 
-impl Drop for EstimateTurn {
+impl Drop for EstimatePermit {
     fn drop(&mut self) {
         let mut state = self.0.lock();
         let next =
-            std::iter::from_fn(|| state.for_turn.pop()).find(|(_, waiter)| !waiter.is_closed());
+            std::iter::from_fn(|| state.for_permit.pop()).find(|(_, waiter)| !waiter.is_closed());
         debug_assert!(
             next.is_none() || state.open_estimates == ESTIMATES_MAX,
-            "none waits beside a free turn"
+            "none waits beside a free permit"
         );
         if next.is_none() {
             state.open_estimates -= 1;
         }
 
-        // If the waiter has just gone, its turn is dropped here, which takes the lock again.
+        // If the waiter has just gone, its permit is dropped here, which takes the lock again.
         drop(state);
         if let Some((_, waiter)) = next {
-            let _ = waiter.send(EstimateTurn(Arc::clone(&self.0)));
+            let _ = waiter.send(EstimatePermit(Arc::clone(&self.0)));
         }
     }
 }

@@ -51,7 +51,7 @@ use memchr::memchr_iter;
 use std::cell::OnceCell;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use troupe_base::account::processor::in_turns;
+use troupe_base::account::processor::time_sliced;
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
@@ -176,7 +176,7 @@ impl Gateway {
                 let answer = if is_short {
                     later.await
                 } else {
-                    in_turns(later).await
+                    time_sliced(later).await
                 };
                 self.service.control.until_awake().await;
 

@@ -154,7 +154,7 @@ pub(crate) const ACCEPT_PAUSED: Duration = Duration::from_millis(2);
 
 /// How long a stopping node waits for a busy worker to admit the connections in its queue. After
 /// that they are reset.
-pub(crate) const WORKER_TURN: Duration = Duration::from_secs(3);
+pub(crate) const WORKER_DRAIN: Duration = Duration::from_secs(3);
 
 /// How long a stopping node sends `Connection: close` before it closes connections itself. Active
 /// clients send another request within this time.

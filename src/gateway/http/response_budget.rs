@@ -9,7 +9,7 @@ use bytes::Bytes;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use troupe_base::account::processor::in_turns;
+use troupe_base::account::processor::time_sliced;
 use troupe_base::ids::{ItemKey, NodeId, Partition};
 use troupe_causality::Item;
 use troupe_quorum::ReadError;
@@ -96,7 +96,7 @@ impl ResponseBudget {
                 if share.is_none() {
                     attempt.await
                 } else {
-                    in_turns(attempt).await
+                    time_sliced(attempt).await
                 }
             };
 

@@ -2,7 +2,7 @@
 
 use super::gateway::Gateway;
 use super::k2v::Service;
-use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE, LEAVE_ROUNDS_MAX, WORKER_TURN};
+use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE, LEAVE_ROUNDS_MAX, WORKER_DRAIN};
 use super::request_log::RequestLog;
 use super::sigv4::VerifierConfig;
 use crate::budget::Budgets;
@@ -19,7 +19,7 @@ use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::watch;
-use troupe_base::account::processor::take_turns;
+use troupe_base::account::processor::run_scheduler;
 use troupe_base::job::Stop;
 use troupe_base::wake::batch_wakes;
 use troupe_config::{Config, ListenAddr};
@@ -85,7 +85,7 @@ impl K2vStop {
 
         // An accepted connection waits in the queue of a worker, where nothing counts it. A busy
         // worker that found the order to stop first would reset it. One that hangs is given up.
-        let _ = tokio::time::timeout(WORKER_TURN, self.queues.closed()).await;
+        let _ = tokio::time::timeout(WORKER_DRAIN, self.queues.closed()).await;
 
         for _ in (0..LEAVE_ROUNDS_MAX).take_while(|_| self.capacity.is_in_use()) {
             let before = self.capacity.open_connections();
@@ -157,7 +157,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         let pending = queues_of_workers.subscribe();
         actix_rt::spawn(report_empty_queue(gateway.leaving.clone(), pending));
         tokio::spawn(batch_wakes());
-        actix_rt::spawn(take_turns());
+        actix_rt::spawn(run_scheduler());
         // One gateway per worker, so that requests do not contend for its reference count.
         let gateway = Rc::new(gateway.clone());
         let serve = move |mut request: ServiceRequest| {

@@ -21,7 +21,7 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use troupe_base::account::FairSemaphore;
-use troupe_base::account::processor::in_turns;
+use troupe_base::account::processor::time_sliced;
 use troupe_base::blocking;
 use troupe_base::request_context::current_account;
 
@@ -71,15 +71,15 @@ pub(crate) async fn process<T: Send + 'static>(
     // Boxed, so that a waiting poll does not carry the memory for it.
     Box::pin(async move {
         if body.len() <= INLINE_BODY_BYTES_MAX {
-            return in_turns(lazy(|_| work(&body))).await;
+            return time_sliced(lazy(|_| work(&body))).await;
         }
 
-        let turn = THREADS
+        let permit = THREADS
             .acquire(current_account(), 1, body.len() as u64)
             .await;
         blocking::run(move || {
-            // The thread holds the turn, because it goes on if the client disconnects.
-            let _turn = turn;
+            // The thread holds the permit, because it goes on if the client disconnects.
+            let _permit = permit;
             work(&body)
         })
         .await?

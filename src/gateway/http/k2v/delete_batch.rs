@@ -246,7 +246,7 @@ impl DeleteCall<'_> {
         });
         let parts: Vec<BatchPart> = parts.collect();
 
-        let turn = replicas
+        let admitted = replicas
             .admit(&parts)
             .await
             .map_err(|error| partly(error.into()))?;
@@ -257,7 +257,7 @@ impl DeleteCall<'_> {
         self.grant.check(control).map_err(partly)?;
 
         let replicas = replicas.clone();
-        let guards = (turn, self.running.clone());
+        let guards = (admitted, self.running.clone());
         let write = async move {
             let _guards = guards;
             replicas.write_all(&replicas.layout(), parts, false).await

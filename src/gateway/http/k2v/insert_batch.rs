@@ -65,7 +65,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let layout = request.control.layout.clone();
     let wants_tokens = request.query.has_tokens;
     Outcome::later(async move {
-        let turn = replicas.admit(&parts).await?;
+        let admitted = replicas.admit(&parts).await?;
         let demand = || WriteDemand::of_writes(parts.iter().flat_map(|part| part.writes.iter()));
         let room = quotas::reserve(LimitedCaller::of(&grant, &control), &replicas, demand).await?;
         let replicas = replicas.within(room.as_ref());
@@ -94,7 +94,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
 
             let is_batch = running.is_some();
             let write = async move {
-                let _turn = turn;
+                let _admitted = admitted;
                 let receipts =
                     outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?;
                 if running.is_some_and(|batch| replicas.was_cut_off(&batch)) {

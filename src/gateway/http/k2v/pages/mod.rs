@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, poll_immediate};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use troupe_base::account::processor::in_turns;
+use troupe_base::account::processor::time_sliced;
 use troupe_base::limits::PAGE_BYTES_MAX;
 use troupe_quorum::ReadError;
 
@@ -163,7 +163,7 @@ impl<P: Pages> MessageBody for PageBody<P> {
                 State::Resting(pages) => {
                     // The previous page was sent. No share is held while waiting for one.
                     body.share = None;
-                    let made = in_turns(Box::pin(make(pages, body.memory.clone())));
+                    let made = time_sliced(Box::pin(make(pages, body.memory.clone())));
                     body.state = State::Waiting(Box::pin(made));
                     cx.waker().wake_by_ref();
                     return Poll::Pending;

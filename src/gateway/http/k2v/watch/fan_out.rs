@@ -1,8 +1,8 @@
 //! Keeps the watches of all users together within a part of each worker's time.
 //!
-//! One write can wake thousands of watches, of one user or of many. Turns alone would let that keep
-//! every processor busy, and each thread that serves another user would then wait for the operating
-//! system. A watch sends present states, so it loses nothing by waiting.
+//! One write can wake thousands of watches, of one user or of many. Fair queueing alone would let
+//! that keep every processor busy, and each thread that serves another user would then wait for the
+//! operating system. A watch sends present states, so it loses nothing by waiting.
 
 use crate::http::limits::{FAN_OUT_BURST, FAN_OUT_PAGE_OVERHEAD, FAN_OUT_TIME_DIVISOR};
 use futures_util::FutureExt;
@@ -28,7 +28,7 @@ pub(super) async fn pace(account: Account, last_page: Duration) {
 
     let next = NEXT.with(FairSemaphore::clone);
     let cost = last_page + FAN_OUT_PAGE_OVERHEAD;
-    let mut turn = Box::pin(async move {
+    let mut paced = Box::pin(async move {
         let _permit = next
             .acquire(
                 Some(account),
@@ -47,10 +47,10 @@ pub(super) async fn pace(account: Account, last_page: Duration) {
         PAID_AT.set(paid_at + cost * FAN_OUT_TIME_DIVISOR);
     });
 
-    if turn.as_mut().now_or_never().is_none() {
+    if paced.as_mut().now_or_never().is_none() {
         // In a task, because a response whose client stalls is not polled, and would keep its
         // permit.
-        JoinSet::from_iter([turn]).join_next().await;
+        JoinSet::from_iter([paced]).join_next().await;
     }
 }
 

@@ -22,7 +22,7 @@ use futures_util::stream::unfold;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use troupe_base::account::processor::in_turns;
+use troupe_base::account::processor::time_sliced;
 use troupe_base::job::Stop;
 use troupe_control::Control;
 use troupe_polls::feed::{Feed, FeedEvent, ResetReason};
@@ -208,7 +208,7 @@ impl<R: Render> EventStream<R> {
             let page = {
                 // Boxed, so that an idle stream does not carry the memory for it.
                 let mut reading =
-                    in_turns(Box::pin(next_page(&mut self.source, out, &self.memory)));
+                    time_sliced(Box::pin(next_page(&mut self.source, out, &self.memory)));
                 let page = (&mut reading).await;
                 self.last_page = reading.spent();
                 page

@@ -1,4 +1,4 @@
-//! The limits of the turns that accounts take.
+//! The limits of fair queueing and of admission.
 
 use super::{COMMITTER_BATCHES_MAX, COMMITTER_BYTES_MAX, GROUP_BYTES_MAX};
 
