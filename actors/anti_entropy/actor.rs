@@ -577,7 +577,7 @@ impl AntiEntropyActor {
         let pace = Rc::clone(&self.pace);
         self.spawn(async move {
             let outcome = pace
-                .merge(states, async |slice| shards.merge(shard, slice).await)
+                .merge(states, async |chunk| shards.merge(shard, chunk).await)
                 .await
                 .into();
             Event::Merged { merge, outcome }.into()

@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use troupe_base::limits::{
-    ANTI_ENTROPY_PAGE_YIELD_MS_MAX, ANTI_ENTROPY_RESTS_MAX, ANTI_ENTROPY_SLICE_BYTES,
-    ANTI_ENTROPY_SLICE_ITEMS, ANTI_ENTROPY_YIELD_MS,
+    ANTI_ENTROPY_CHUNK_BYTES, ANTI_ENTROPY_CHUNK_ITEMS, ANTI_ENTROPY_PAGE_YIELD_MS_MAX,
+    ANTI_ENTROPY_RESTS_MAX, ANTI_ENTROPY_YIELD_MS,
 };
 use troupe_shard::{ItemState, States, WriteError};
 
@@ -27,7 +27,7 @@ pub(super) struct Pace {
     seen: Cell<u64>,
     /// Until when that count makes anti-entropy yield.
     yields_until: Cell<Instant>,
-    /// A permit for each item of a slice, so that small steps run side by side.
+    /// A permit for each item of a chunk, so that small steps run side by side.
     permits: Arc<Semaphore>,
 }
 
@@ -37,7 +37,7 @@ impl Pace {
             seen: Cell::new(requests()),
             yields_until: Cell::new(Instant::now()),
             requests,
-            permits: Arc::new(Semaphore::new(ANTI_ENTROPY_SLICE_ITEMS)),
+            permits: Arc::new(Semaphore::new(ANTI_ENTROPY_CHUNK_ITEMS)),
         }
     }
 
@@ -60,11 +60,11 @@ impl Pace {
     /// Reads a page of about `items` states. It takes at most half of the permits, because it may
     /// wait for the disk.
     pub(super) async fn read<T>(&self, items: usize, read: impl Future<Output = T>) -> T {
-        self.step(items.min(ANTI_ENTROPY_SLICE_ITEMS / 2), patience(), read)
+        self.step(items.min(ANTI_ENTROPY_CHUNK_ITEMS / 2), patience(), read)
             .await
     }
 
-    /// Merges a page: whole, or slice by slice while there are clients.
+    /// Merges a page: whole, or chunk by chunk while there are clients.
     pub(super) async fn merge(
         &self,
         states: States,
@@ -88,12 +88,12 @@ impl Pace {
         while !items.is_empty() {
             let yields = self.has_clients() && Instant::now() < until;
             let (length, permits) = if yields {
-                slice_of(&items)
+                chunk_of(&items)
             } else {
                 (items.len(), 0)
             };
-            let slice = States::new(clock.clone(), items.drain(..length).collect());
-            self.step(permits, until, merge(slice)).await?;
+            let chunk = States::new(clock.clone(), items.drain(..length).collect());
+            self.step(permits, until, merge(chunk)).await?;
         }
         Ok(())
     }
@@ -131,14 +131,14 @@ fn patience() -> Instant {
     Instant::now() + Duration::from_millis(ANTI_ENTROPY_PAGE_YIELD_MS_MAX)
 }
 
-/// How many of the first states make a slice, and the permits that they take.
-fn slice_of(items: &[ItemState]) -> (usize, usize) {
+/// How many of the first states make a chunk, and the permits that they take.
+fn chunk_of(items: &[ItemState]) -> (usize, usize) {
     let mut length = 0;
     let mut permits = 0;
     for state in items {
-        let own = (state.bytes() * ANTI_ENTROPY_SLICE_ITEMS / ANTI_ENTROPY_SLICE_BYTES)
-            .clamp(1, ANTI_ENTROPY_SLICE_ITEMS);
-        if permits + own > ANTI_ENTROPY_SLICE_ITEMS {
+        let own = (state.bytes() * ANTI_ENTROPY_CHUNK_ITEMS / ANTI_ENTROPY_CHUNK_BYTES)
+            .clamp(1, ANTI_ENTROPY_CHUNK_ITEMS);
+        if permits + own > ANTI_ENTROPY_CHUNK_ITEMS {
             break;
         }
         length += 1;
@@ -179,9 +179,9 @@ mod tests {
         requests.set(u64::from(has_clients));
         let began = Instant::now();
         let log = RefCell::new(Vec::new());
-        let merge = async |slice: States| {
+        let merge = async |chunk: States| {
             log.borrow_mut()
-                .push((began.elapsed().as_millis(), slice.items.len()));
+                .push((began.elapsed().as_millis(), chunk.items.len()));
             sleep(Duration::from_millis(merge_ms)).await;
             requests.set(requests.get() + met);
             Ok(())
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slices_rest_longer_the_more_requests_they_meet() {
+    async fn chunks_rest_longer_the_more_requests_they_meet() {
         let pages = || vec![page(512, 10), page(256, 10)];
         assert_eq!(
             merges(pages(), true, 0, 10).await,

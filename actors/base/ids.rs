@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 use std::fmt;
 use std::sync::Arc;
 
-/// One of the [`SHARD_COUNT`] slices of the hash ring.
+/// One of the [`SHARD_COUNT`] parts of the hash ring.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ShardIndex(u16);
 

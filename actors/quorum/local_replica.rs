@@ -441,7 +441,7 @@ pub(super) async fn fetch_index_page(
     }
 
     // Too many values are due to subtract them on this thread. They and the counters must come from
-    // one snapshot, so the read cannot be cut into slices.
+    // one snapshot, so the read cannot be cut into time slices.
     let store = Arc::clone(store);
     let range = range.clone();
     let whole = move || read(&store.snapshot()?, &range, usize::MAX);

@@ -1,4 +1,4 @@
-//! Segments, the slices of a shard that replicas compare, and their digests.
+//! Segments, the parts of a shard that replicas compare, and their digests.
 
 use super::partition::{PartitionDelta, PartitionState};
 use super::rows::RowBounds;
@@ -11,12 +11,12 @@ use troupe_base::ids::{BucketId, PartitionHash, ShardIndex};
 use troupe_base::limits::{SHARD_COUNT, SHARD_SEGMENTS};
 use troupe_base::mutation;
 
-/// One of the [`SHARD_SEGMENTS`] slices of a shard: the partitions whose hashes share the eight
+/// One of the [`SHARD_SEGMENTS`] parts of a shard: the partitions whose hashes share the eight
 /// bits after the shard's. It is one contiguous run of rows of items and of names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Segment {
     pub shard: ShardIndex,
-    /// Which of its slices, in the order of hashes.
+    /// Which of its parts, in the order of hashes.
     pub index: u8,
 }
 

@@ -1,13 +1,13 @@
 //! Divides the time of a thread among accounts.
 //!
-//! Work that can be long is [`time_sliced`]. Each poll of it is a *slice*, whose time is measured.
-//! When the slices of a round have had [`PROCESSOR_ROUND_US`], further ones wait in a
+//! Work that can be long is [`time_sliced`]. Each poll of it is a *time slice*, whose length is
+//! measured. When the slices of a round have had [`PROCESSOR_ROUND_US`], further ones wait in a
 //! [`FairQueue`]. The thread then looks at its sockets and serves the short requests, which never
 //! queue, before it begins the next round.
 
 use super::{Account, FairQueue};
 use crate::clock::monotonic_now;
-use crate::limits::{PROCESSOR_ROUND_US, PROCESSOR_SLICE_US};
+use crate::limits::{PROCESSOR_ROUND_US, TIME_SLICE_US};
 use crate::request_context::current_account;
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -112,7 +112,7 @@ impl<F: Future + Unpin> Future for TimeSliced<F> {
 
         scheduler.slices += 1;
         scheduler.spent_us += *last_slice_us;
-        let charged_us = (*last_slice_us).min(*PROCESSOR_SLICE_US.end());
+        let charged_us = (*last_slice_us).min(*TIME_SLICE_US.end());
         *spent_us += charged_us;
         if has_waited {
             scheduler.waiting.charge(current_account(), charged_us);
@@ -149,7 +149,7 @@ impl Scheduler {
     /// last one. A round gets at least half as much, so that a flood of short requests cannot
     /// starve the long ones.
     fn begin_round(&mut self, others_us: u64) {
-        let usual_us = (self.spent_us / self.slices.max(1)).max(*PROCESSOR_SLICE_US.start());
+        let usual_us = (self.spent_us / self.slices.max(1)).max(*TIME_SLICE_US.start());
         self.slices = 0;
         self.spent_us = 0;
         let mut left_us = PROCESSOR_ROUND_US.max(others_us / 2);

@@ -64,10 +64,10 @@ pub const ANTI_ENTROPY_YIELD_MS: u64 = 1_000;
 
 /// Items that anti-entropy merges at a time while it yields: about a millisecond of a shard's
 /// thread, which is how long a client's write waits behind them.
-pub const ANTI_ENTROPY_SLICE_ITEMS: usize = 256;
+pub const ANTI_ENTROPY_CHUNK_ITEMS: usize = 256;
 
 /// The same in bytes, unless a single state is larger.
-pub const ANTI_ENTROPY_SLICE_BYTES: usize = 256 << 10;
+pub const ANTI_ENTROPY_CHUNK_BYTES: usize = 256 << 10;
 
 /// While it yields, anti-entropy rests as long as a step took for each client request that arrived
 /// during the step, and at most this many times. So it keeps a quarter of the time.

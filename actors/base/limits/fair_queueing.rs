@@ -10,9 +10,9 @@ pub const IDLE_DEBTORS_MAX: usize = 128;
 /// system call.
 pub const PROCESSOR_ROUND_US: u64 = 500;
 
-/// The least time that a slice of a request is expected to take, and the most that it is charged,
+/// The least that a time slice of a request is expected to take, and the most that it is charged,
 /// in microseconds. During a longer one the system has usually run another thread.
-pub const PROCESSOR_SLICE_US: std::ops::RangeInclusive<u64> = 25..=4000;
+pub const TIME_SLICE_US: std::ops::RangeInclusive<u64> = 25..=4000;
 
 /// The cost of a write is the bytes of its values, and this much for each item.
 pub const ITEM_COST: usize = 1 << 10;

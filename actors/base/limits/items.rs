@@ -1,6 +1,6 @@
 //! The limits of keys, values and tokens.
 
-/// Slices of the hash ring. Fixed: the shard of a partition is the top ten bits of its hash, and
+/// Parts of the hash ring. Fixed: the shard of a partition is the top ten bits of its hash, and
 /// rows on disk are ordered by that hash.
 pub const SHARD_COUNT: usize = 1024;
 

@@ -47,7 +47,7 @@ pub const EXPIRY_OVERTAKING_ROWS_MAX: usize = 64;
 pub const EXPIRY_INDEX_LOOKUPS_MAX: usize = 64;
 
 /// Expired values that a page of the index subtracts on the thread that serves it, which is about
-/// one slice of work. A page with more waits for a thread of its own.
+/// one time slice. A page with more waits for a thread of its own.
 pub const EXPIRY_INDEX_ROWS_MAX: usize = 1024;
 
 /// After such a page, that thread pauses this many times as long as the page took. So it takes a

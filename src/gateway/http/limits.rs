@@ -188,11 +188,11 @@ pub(crate) const THROTTLED_SILENCE: Duration = Duration::from_secs(5);
 pub(crate) const THROTTLED_TRICKLE_BYTES: u64 = 4 << 10;
 
 /// The most bytes that a stream with a rate sends at once.
-pub(crate) const THROTTLED_SLICE_BYTES_MAX: u64 = 16 << 10;
+pub(crate) const THROTTLED_CHUNK_BYTES_MAX: u64 = 16 << 10;
 
-/// A stream divides a second's worth of its rate into at least so many slices, so that requests fit
+/// A stream divides a second's worth of its rate into at least so many chunks, so that requests fit
 /// in between.
-pub(crate) const THROTTLED_SLICES_PER_S_MIN: u64 = 4;
+pub(crate) const THROTTLED_CHUNKS_PER_S_MIN: u64 = 4;
 
 #[cfg(test)]
 mod tests {

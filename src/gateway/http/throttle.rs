@@ -7,8 +7,8 @@ use super::body::UnreadBody;
 use super::error::ApiError;
 use super::grant::{Grant, Requester};
 use super::limits::{
-    THROTTLE_PAUSE_MAX, THROTTLE_PAUSE_MIN, THROTTLED_SILENCE, THROTTLED_SLICE_BYTES_MAX,
-    THROTTLED_SLICES_PER_S_MIN, THROTTLED_TRICKLE_BYTES,
+    THROTTLE_PAUSE_MAX, THROTTLE_PAUSE_MIN, THROTTLED_CHUNK_BYTES_MAX, THROTTLED_CHUNKS_PER_S_MIN,
+    THROTTLED_SILENCE, THROTTLED_TRICKLE_BYTES,
 };
 use crate::call::Call;
 use crate::rate::{Measure, RateExceeded, RateLimiter, Usage};
@@ -123,7 +123,7 @@ pub(super) fn send(
         };
         BoxBody::new(BodyStream::new(try_unfold(
             stream,
-            ThrottledStream::next_slice,
+            ThrottledStream::next_chunk,
         )))
     })
 }
@@ -140,8 +140,8 @@ struct ThrottledStream {
 }
 
 impl ThrottledStream {
-    /// Pages leave in slices, because clients take a long silence for a broken connection.
-    async fn next_slice(
+    /// Pages leave in chunks, because clients take a long silence for a broken connection.
+    async fn next_chunk(
         mut self,
     ) -> Result<Option<(Bytes, ThrottledStream)>, <BoxBody as MessageBody>::Error> {
         if self.unsent.is_empty() {
@@ -170,14 +170,14 @@ impl ThrottledStream {
             // A debt can outlast the client's patience. The stream then trickles, as small
             // answers do.
             let is_overdue = waited >= THROTTLED_SILENCE;
-            let slice_bytes_max = if is_overdue {
+            let chunk_bytes_max = if is_overdue {
                 THROTTLED_TRICKLE_BYTES
             } else {
-                THROTTLED_SLICE_BYTES_MAX
+                THROTTLED_CHUNK_BYTES_MAX
             };
             let bytes = rate
-                .div_ceil(THROTTLED_SLICES_PER_S_MIN)
-                .min(slice_bytes_max)
+                .div_ceil(THROTTLED_CHUNKS_PER_S_MIN)
+                .min(chunk_bytes_max)
                 .min(self.unsent.len() as u64);
 
             // The account's requests go first, but not for ever.
@@ -189,7 +189,7 @@ impl ThrottledStream {
             let usage = if self.is_small || is_overdue {
                 Usage::Body(bytes)
             } else {
-                Usage::Slice { bytes, headroom }
+                Usage::Chunk { bytes, headroom }
             };
             let Err(exceeded) = self.rates.admit(&allowance, usage) else {
                 return Ok(Some((self.unsent.split_to(bytes as usize), self)));

@@ -31,7 +31,7 @@ pub(crate) enum Usage {
     /// A whole response, or the whole body of a request that announced no length.
     Body(u64),
     /// A part of a response. It leaves `headroom` bytes of the burst to the account's requests.
-    Slice { bytes: u64, headroom: u64 },
+    Chunk { bytes: u64, headroom: u64 },
 }
 
 /// What an admitted usage is charged.
@@ -91,7 +91,7 @@ impl Allowance {
         match usage {
             Usage::Request(_) => has(Measure::Requests) || has(Measure::Bytes),
             Usage::Queries(requests) => requests > 0 && has(Measure::Requests),
-            Usage::Admitted(bytes) | Usage::Body(bytes) | Usage::Slice { bytes, .. } => {
+            Usage::Admitted(bytes) | Usage::Body(bytes) | Usage::Chunk { bytes, .. } => {
                 bytes > 0 && has(Measure::Bytes)
             }
         }
@@ -201,7 +201,7 @@ impl RateCore {
             }
             Usage::Admitted(bytes) => (None, bytes, None),
             Usage::Body(bytes) => (None, bytes, Some(0)),
-            Usage::Slice { bytes, headroom } => (None, bytes, Some(headroom)),
+            Usage::Chunk { bytes, headroom } => (None, bytes, Some(headroom)),
         };
 
         // A small body that would have to wait may use the reserve instead.

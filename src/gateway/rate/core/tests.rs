@@ -229,16 +229,16 @@ fn small_requests_pass_a_large_debt_at_a_quarter_of_the_rate_and_add_to_it() {
 fn a_stream_takes_the_rate_that_the_requests_of_its_account_leave() {
     let core = &mut RateCore::default();
     let ann = caller(1, (0, 0), (0, 10_000));
-    let mut slices = 0;
+    let mut chunks = 0;
     for ms in 1..=20_000 {
-        let slice = Usage::Slice {
+        let chunk = Usage::Chunk {
             bytes: 2500,
             headroom: 2500,
         };
-        slices += u32::from(core.admit(Duration::from_millis(ms), &ann, slice).is_ok());
+        chunks += u32::from(core.admit(Duration::from_millis(ms), &ann, chunk).is_ok());
         assert!(ms % 1000 != 0 || send(core, ms, &ann, 5000).is_ok(), "{ms}");
     }
-    assert!((40..=46).contains(&slices), "{slices}");
+    assert!((40..=46).contains(&chunks), "{chunks}");
 }
 
 #[test]
