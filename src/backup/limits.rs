@@ -75,7 +75,7 @@ pub(crate) const HOLD_PATIENCE: Duration = Duration::from_secs(60);
 /// Gaps in one bucket's changes, and other setbacks, after which a single backup fails.
 pub(crate) const SETBACKS_MAX: u32 = 8;
 
-/// A bucket is scanned again when its changes exceed its base and this size. That bounds what a
+/// A bucket is scanned again when its changes exceed its baseline and this size. That bounds what a
 /// restore must sort.
 pub(crate) const RESCAN_BYTES_MIN: u64 = if cfg!(test) { 4 << 10 } else { 256 << 20 };
 

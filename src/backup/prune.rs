@@ -6,7 +6,7 @@ use crate::limits::{DELETIONS_MAX, PRUNE_GAP, RETRY_PAUSE};
 use crate::meter::Meter;
 use crate::record::BackupTime;
 use crate::repository::lease::{Leases, Purpose};
-use crate::repository::names::{Backup, Base, Contents, Manifest, Name, ObjectId, RunId};
+use crate::repository::names::{Backup, Baseline, Contents, Manifest, Name, ObjectId, RunId};
 use crate::repository::order::PointInTime;
 use crate::repository::{Repository, intact};
 use futures_util::future::LocalBoxFuture;
@@ -315,8 +315,9 @@ impl Needed {
                     .or_default();
                 *end = numbers.end.max(*end);
             }
-            if self.items.insert(bucket.scan.base) {
-                let Base { chunks, lists } = repository.get(Name::Items(bucket.scan.base)).await?;
+            if self.items.insert(bucket.scan.baseline) {
+                let Baseline { chunks, lists } =
+                    repository.get(Name::Items(bucket.scan.baseline)).await?;
                 self.items.extend(chunks.into_iter().chain(lists));
             }
         }

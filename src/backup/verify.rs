@@ -7,7 +7,7 @@ use crate::meter::Meter;
 use crate::record::BackupTime;
 use crate::repository::Repository;
 use crate::repository::names::{
-    Backup, Base, Contents, Manifest, ManifestBody, Name, ObjectId, RunId,
+    Backup, Baseline, Contents, Manifest, ManifestBody, Name, ObjectId, RunId,
 };
 use crate::repository::order::PointInTime;
 use futures_util::future::LocalBoxFuture;
@@ -67,8 +67,8 @@ struct Verifier<'r> {
     /// The hashes of the names that were read, which take less memory than those.
     read: BTreeSet<ObjectId>,
     faults: BTreeMap<Name, ObjectFault>,
-    /// The faults of each base that was visited.
-    bases: BTreeMap<ObjectId, Vec<Name>>,
+    /// The faults of each baseline that was visited.
+    baselines: BTreeMap<ObjectId, Vec<Name>>,
     /// How far each range of changes was looked for, by its start.
     ranges: BTreeMap<(RunId, BucketId, u64), u64>,
     /// The last contents that were visited of each run.
@@ -83,7 +83,7 @@ struct Verifier<'r> {
 struct VisitedContents {
     number: u64,
     contents: Option<Contents>,
-    /// Their own, and those of the catalog and the bases.
+    /// Their own, and those of the catalog and the baselines.
     faults: Vec<Name>,
 }
 
@@ -108,7 +108,7 @@ pub fn verify<'a>(
             result: Verification::default(),
             read: BTreeSet::new(),
             faults: BTreeMap::new(),
-            bases: BTreeMap::new(),
+            baselines: BTreeMap::new(),
             ranges: BTreeMap::new(),
             runs: BTreeMap::new(),
             current: Some(BTreeSet::new()),
@@ -330,11 +330,11 @@ impl Verifier<'_> {
             .iter()
             .flat_map(|contents| contents.buckets.values())
         {
-            if !self.bases.contains_key(&scan.base) {
-                let found = self.faults_of_base(Name::Items(scan.base)).await?;
-                self.bases.insert(scan.base, found);
+            if !self.baselines.contains_key(&scan.baseline) {
+                let found = self.faults_of_baseline(Name::Items(scan.baseline)).await?;
+                self.baselines.insert(scan.baseline, found);
             }
-            faults.extend(&self.bases[&scan.base]);
+            faults.extend(&self.baselines[&scan.baseline]);
         }
         Ok(VisitedContents {
             number: manifest.contents,
@@ -343,8 +343,9 @@ impl Verifier<'_> {
         })
     }
 
-    async fn faults_of_base(&mut self, name: Name) -> Result<Vec<Name>, BackupError> {
-        let Some(Base { chunks, lists }) = self.note(name, self.repository.get(name).await)? else {
+    async fn faults_of_baseline(&mut self, name: Name) -> Result<Vec<Name>, BackupError> {
+        let Some(Baseline { chunks, lists }) = self.note(name, self.repository.get(name).await)?
+        else {
             return Ok(vec![name]);
         };
         let mut faults = Vec::new();

@@ -1,6 +1,6 @@
 //! Takes backups.
 //!
-//! A scan of a large bucket takes long, so its *base* shows no single moment. A run therefore
+//! A scan of a large bucket takes long, so its *baseline* shows no single moment. A run therefore
 //! follows the bucket's change logs from before the scan, and stores the present state of each item
 //! that they name. It reads the last changes while the bucket's batches are held, and then writes a
 //! manifest. This is the pre-copy of Clark et al., "Live Migration of Virtual Machines", 2005. A
@@ -614,11 +614,14 @@ impl RunState<'_> {
         let repository = self.run.leases.repository;
         let names =
             [Name::Catalog, Name::Contents].map(|name| name(manifest.run, manifest.contents));
-        let bases = contents.buckets.values().map(|scan| Name::Items(scan.base));
+        let baselines = contents
+            .buckets
+            .values()
+            .map(|scan| Name::Items(scan.baseline));
         self.writer
             .foundation
             .borrow_mut()
-            .extend(bases.chain(names));
+            .extend(baselines.chain(names));
         repository.put_private(names[0], catalog).await?;
         repository.put(names[1], contents).await
     }
@@ -697,12 +700,12 @@ impl RunState<'_> {
         let is_continuous = self.written.is_some();
         let due = self.buckets.iter_mut().filter(|(_, bucket)| {
             let is_old = |scan: &Scan| {
-                let base_bytes = scan
+                let baseline_bytes = scan
                     .bytes
                     .saturating_add(scan.items.saturating_mul(ITEM_BYTES_FIXED as u64));
                 scan.day != day
                     || scan.inherited.len() >= INHERITED_RUNS_MAX
-                    || bucket.reader.bytes > base_bytes.max(RESCAN_BYTES_MIN)
+                    || bucket.reader.bytes > baseline_bytes.max(RESCAN_BYTES_MIN)
             };
             bucket.scanning.is_none()
                 && bucket

@@ -15,7 +15,7 @@ use crate::limits::{
 use crate::meter::Meter;
 use crate::record::Record;
 use crate::repository::encryption::Recipient;
-use crate::repository::names::{Base, Name, ObjectId, Scan};
+use crate::repository::names::{Baseline, Name, ObjectId, Scan};
 use crate::repository::{Repository, intact};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -39,7 +39,7 @@ impl Scanner<'_> {
         let reads = &Semaphore::new(REQUESTS_MAX);
         let mut items = 0;
         let mut bytes = 0;
-        let mut base = Base::default();
+        let mut baseline = Baseline::default();
         let stored = self.groups().map_ok(|group| async move {
             let stored = match self.find(&group).await? {
                 Some(stored) => stored,
@@ -55,16 +55,16 @@ impl Scanner<'_> {
         while let Some((group, part)) = stored.try_next().await? {
             items += group.iter().map(|partition| partition.items).sum::<u64>();
             bytes += group.iter().map(|partition| partition.bytes).sum::<u64>();
-            base.chunks.extend(part.chunks);
-            base.lists.extend(part.lists);
+            baseline.chunks.extend(part.chunks);
+            baseline.lists.extend(part.lists);
         }
 
-        let id = self.put_ids(self.id("base", &base), &base).await?;
-        // The disk may have been swapped during the scan. From here on, the base stands for its
+        let id = self.put_ids(self.id("base", &baseline), &baseline).await?;
+        // The disk may have been swapped during the scan. From here on, the baseline stands for its
         // chunks.
-        self.check_present(&base.chunks).await?;
+        self.check_present(&baseline.chunks).await?;
         Ok(Scan {
-            base: id,
+            baseline: id,
             day,
             inherited: Vec::new(),
             first_changes,
@@ -99,7 +99,7 @@ impl Scanner<'_> {
     }
 
     /// The objects of a group, if the repository has all of them.
-    async fn find(&self, group: &[ListedPartition]) -> Result<Option<Base>, BackupError> {
+    async fn find(&self, group: &[ListedPartition]) -> Result<Option<Baseline>, BackupError> {
         let version = |partition: &ListedPartition| {
             Some((partition.key.clone(), partition.digest?, partition.items))
         };
@@ -110,7 +110,7 @@ impl Scanner<'_> {
         let chunk = self.id("group", &versions);
         let list = self.id("list", &versions);
         let found = if self.repository.has(Name::Items(chunk)).await? {
-            Base {
+            Baseline {
                 chunks: vec![chunk],
                 lists: Vec::new(),
             }
@@ -120,7 +120,7 @@ impl Scanner<'_> {
             .await?
             && intact(self.check_present(&chunks).await)?.is_some()
         {
-            Base {
+            Baseline {
                 chunks,
                 lists: vec![list],
             }
@@ -141,7 +141,7 @@ impl Scanner<'_> {
 
     /// Reads and stores a group. Its id is computed from the items that were read, which may be
     /// newer than the index.
-    async fn store(&self, group: &[ListedPartition]) -> Result<Base, BackupError> {
+    async fn store(&self, group: &[ListedPartition]) -> Result<Baseline, BackupError> {
         let is_large = group
             .iter()
             .any(|partition| weight(partition) >= GROUP_BYTES_MAX);
@@ -201,7 +201,7 @@ impl Scanner<'_> {
         } else {
             Vec::new()
         };
-        Ok(Base { chunks, lists })
+        Ok(Baseline { chunks, lists })
     }
 
     async fn put_chunk(&self, id: ObjectId, records: &[Record]) -> Result<ObjectId, BackupError> {

@@ -16,7 +16,7 @@ use futures_util::future::try_join_all;
 use futures_util::stream::LocalBoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use location::RepositoryLocation;
-use names::{Backup, Base, Contents, Manifest, Name, RunId};
+use names::{Backup, Baseline, Contents, Manifest, Name, RunId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::Cell;
@@ -278,7 +278,7 @@ impl Repository {
     pub(crate) async fn needed(&self, manifest: Manifest) -> Result<Vec<Name>, BackupError> {
         let mut names = vec![Name::Catalog(manifest.run, manifest.contents)];
         for bucket in self.backup(manifest).await?.buckets() {
-            let Base { chunks, lists } = self.get(Name::Items(bucket.scan.base)).await?;
+            let Baseline { chunks, lists } = self.get(Name::Items(bucket.scan.baseline)).await?;
             names.extend(
                 chunks
                     .into_iter()

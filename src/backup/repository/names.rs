@@ -3,7 +3,7 @@
 //! ```text
 //! repository                                            nothing: like every object, it names the cluster
 //! fork                                                  nothing: a cluster has found the backups of a copy of itself
-//! items/3f/3f…                                          a chunk: [Record]; a list: [ObjectId]; or a Base
+//! items/3f/3f…                                          a chunk: [Record]; a list: [ObjectId]; or a Baseline
 //! runs/RUN/BUCKET/changes-N                             [Record], in the order in which they were read
 //! runs/RUN/catalog-N, runs/RUN/contents-N               a Catalog, and the Contents that belong to it
 //! manifests/GENERATION-HOUR/UNTIL-TIME-RUN-POSITION-…   a ManifestBody; the name has the fields of Manifest
@@ -122,10 +122,10 @@ pub(crate) struct Contents {
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Scan {
-    pub(crate) base: ObjectId,
+    pub(crate) baseline: ObjectId,
     /// The [`BackupTime::day`] on which it was ordered.
     pub(crate) day: u64,
-    /// The changes of earlier runs that override the base, the oldest first.
+    /// The changes of earlier runs that override the baseline, the oldest first.
     pub(crate) inherited: Vec<(RunId, Range<u64>)>,
     /// The changes of this run from this number on override those.
     pub(crate) first_changes: u64,
@@ -136,7 +136,7 @@ pub(crate) struct Scan {
 
 /// The items that a scan has found.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Base {
+pub(crate) struct Baseline {
     /// In the order of their keys. None is empty.
     pub(crate) chunks: Vec<ObjectId>,
     /// The lists by which the next scan finds the chunks of large partitions.

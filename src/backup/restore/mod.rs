@@ -2,7 +2,7 @@
 //! second needs, and changes nothing.
 //!
 //! ```text
-//! chunks of the base (sorted) ──────────────────────┐
+//! chunks of the baseline (sorted) ─────────────────────┐
 //! changes, and for `exact` the cluster's keys ─▶ sort ─┴─▶ merge ─▶ count ─▶ (confirmation) ─▶ write
 //! ```
 
@@ -348,7 +348,7 @@ impl<'a> Restore<'a> {
                     ..
                 }
             );
-            let (chunks, all) = options.partitions.chunks(repository, scan.base).await?;
+            let (chunks, all) = options.partitions.chunks(repository, scan.baseline).await?;
             records = records.saturating_add(scan.items / all.max(1) as u64 * chunks.len() as u64);
             self.parts.push(Part {
                 target,
@@ -679,7 +679,7 @@ impl<'a> Restore<'a> {
                             values: Vec::new(),
                             ..record
                         },
-                        overrides_base: false,
+                        overrides_baseline: false,
                     };
                     self.sorter
                         .push(part.target.settings.id, entry)
@@ -726,7 +726,7 @@ impl<'a> Restore<'a> {
                         bucket,
                         Entry {
                             record,
-                            overrides_base: true,
+                            overrides_baseline: true,
                         },
                     )
                     .map_err(BackupError::TemporaryFile)?;

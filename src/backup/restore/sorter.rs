@@ -15,8 +15,8 @@ use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 pub(super) struct Entry {
     pub(super) record: Record,
     /// True for a change. False for the deletion of a key of the cluster, which stands only if the
-    /// base lacks the key.
-    pub(super) overrides_base: bool,
+    /// baseline lacks the key.
+    pub(super) overrides_baseline: bool,
 }
 
 #[derive(Default)]

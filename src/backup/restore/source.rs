@@ -1,11 +1,11 @@
-//! The items of a bucket as a backup has them: its base, overridden by its changes.
+//! The items of a bucket as a backup has them: its baseline, overridden by its changes.
 
 use super::sorter::{SortedEntries, Sorter};
 use crate::error::BackupError;
 use crate::limits::DOWNLOADS_MAX;
 use crate::record::Record;
 use crate::repository::Repository;
-use crate::repository::names::{Base, Name, ObjectId};
+use crate::repository::names::{Baseline, Name, ObjectId};
 use futures_util::future::try_join_all;
 use std::collections::VecDeque;
 use troupe_base::ids::{BucketId, PartitionKey};
@@ -25,7 +25,7 @@ pub(super) struct Records<'a> {
     repository: &'a Repository,
     filter: &'a PartitionFilter,
     chunks: VecDeque<ObjectId>,
-    base: VecDeque<Record>,
+    baseline: VecDeque<Record>,
     overlay: SortedEntries<'a>,
 }
 
@@ -47,14 +47,14 @@ impl PartitionFilter {
         }
     }
 
-    /// The chunks of a base that may hold its partitions, and the number of all chunks. Bases hold
-    /// no keys, so this is a binary search that downloads chunks.
+    /// The chunks of a baseline that may hold its partitions, and the number of all chunks.
+    /// Baselines hold no keys, so this is a binary search that downloads chunks.
     pub(super) async fn chunks(
         &self,
         repository: &Repository,
-        base: ObjectId,
+        baseline: ObjectId,
     ) -> Result<(Vec<ObjectId>, usize), BackupError> {
-        let Base { chunks, .. } = repository.get(Name::Items(base)).await?;
+        let Baseline { chunks, .. } = repository.get(Name::Items(baseline)).await?;
         let mut start = 0;
         let mut end = chunks.len();
         if *self != PartitionFilter::All {
@@ -121,17 +121,17 @@ impl<'a> Records<'a> {
             repository,
             filter,
             chunks: chunks.iter().copied().collect(),
-            base: VecDeque::new(),
+            baseline: VecDeque::new(),
             overlay,
         })
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Record>, BackupError> {
-        while self.base.is_empty() && !self.chunks.is_empty() {
+        while self.baseline.is_empty() && !self.chunks.is_empty() {
             let next = self.chunks.drain(..DOWNLOADS_MAX.min(self.chunks.len()));
             let chunks: Vec<Vec<Record>> =
                 try_join_all(next.map(|id| self.repository.get(Name::Items(id)))).await?;
-            self.base.extend(
+            self.baseline.extend(
                 chunks
                     .into_iter()
                     .flatten()
@@ -139,24 +139,25 @@ impl<'a> Records<'a> {
             );
         }
 
-        // A record of the base stands as it is if the overlay has nothing up to its key.
-        let is_first = |base: &mut Record| {
+        // A record of the baseline stands as it is if the overlay has nothing up to its key.
+        let is_first = |baseline: &mut Record| {
             self.overlay
                 .peek()
-                .is_none_or(|other| base.key() < other.key())
+                .is_none_or(|other| baseline.key() < other.key())
         };
-        if let Some(record) = self.base.pop_front_if(is_first) {
+        if let Some(record) = self.baseline.pop_front_if(is_first) {
             return Ok(Some(record));
         }
 
         let Some(entry) = self.overlay.pop().map_err(BackupError::TemporaryFile)? else {
             return Ok(None);
         };
-        let base = self
-            .base
-            .pop_front_if(|base| base.key() == entry.record.key());
+        let baseline = self
+            .baseline
+            .pop_front_if(|baseline| baseline.key() == entry.record.key());
         Ok(Some(
-            base.filter(|_| !entry.overrides_base)
+            baseline
+                .filter(|_| !entry.overrides_baseline)
                 .unwrap_or(entry.record),
         ))
     }

@@ -46,7 +46,7 @@ fn what_is_stored_has_fixed_bytes() {
     );
 
     let scan = Scan {
-        base: ObjectId::of(&()),
+        baseline: ObjectId::of(&()),
         day: 4,
         inherited: vec![(RunId(5), 6..7)],
         first_changes: 1,

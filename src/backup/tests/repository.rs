@@ -449,7 +449,7 @@ async fn no_object_that_somebody_else_has_written_is_accepted() {
     }
     assert!(
         refused >= 3 * 6,
-        "the manifest, the contents, the catalog, the base, chunks and changes: {refused}"
+        "the manifest, the contents, the catalog, the baseline, chunks and changes: {refused}"
     );
 }
 
