@@ -85,7 +85,7 @@ mutations! {
     LogPassedWithoutItsReplica,
     /// A watch of partitions that resumes sends `ready` before it has read them.
     ReadyBeforeTheResumedPartitions,
-    /// A group is acknowledged once its record is written, before it is synced.
+    /// A commit group is acknowledged once its record is written, before it is synced.
     AcknowledgedBeforeTheSync,
     /// Journal space is reused before the tree holds the rows that were stored there.
     JournalReusedBeforeTheCheckpoint,
@@ -171,7 +171,7 @@ mutations! {
     RefusalNotRecorded,
     /// A leader looks for recorded outcomes only at its own replica.
     OutcomeReadAtTheLeaderOnly,
-    /// Two copies of a request in one group are both evaluated.
+    /// Two copies of a request in one transaction group are both evaluated.
     IdEvaluatedTwiceInAGroup,
     /// A recorded outcome is answered while its proposal is open.
     OutcomeAnsweredWhileOpen,
@@ -179,8 +179,8 @@ mutations! {
     PurgedIdEvaluatedAnew,
     /// A leader ignores that another replica may have purged an outcome.
     OnlyTheLeadersPurgeCounts,
-    /// A group that only reads is answered although the replies show a part of a newer leader's
-    /// proposal.
+    /// A transaction group that only reads is answered although the replies show a part of a newer
+    /// leader's proposal.
     NewerProposalReadInPart,
     /// A replica accepts an offer although it has other states of the items than the leader.
     OfferAcceptedOverOtherRows,

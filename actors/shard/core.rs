@@ -58,7 +58,7 @@ pub struct ShardLimits {
     pub writer_history_max: usize,
     /// How long a tombstone is kept for range polls.
     pub tombstone_delay_ms: u64,
-    /// Bytes of the items that one group of conditional writes reads, and of those that it writes.
+    /// Bytes of the items that one transaction group reads, and of those that it writes.
     pub proposal_bytes_max: usize,
 }
 

@@ -1,4 +1,4 @@
-//! A group: the writes of one commit, sorted by key and reduced to one change for each row.
+//! A commit group: the writes of one commit, sorted by key and reduced to one change for each row.
 
 use super::keys::expiries;
 use super::outcomes::OutcomeChange;
@@ -10,7 +10,7 @@ use troupe_base::format::FormatVersion;
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 
 /// The changes of one commit.
-pub(crate) struct Group<'w> {
+pub(crate) struct CommitGroup<'w> {
     /// The final state of items, ascending by key.
     pub(crate) items: Vec<ItemChange<'w>>,
     /// The summed delta of each partition, ascending by bucket and key. Zero deltas are omitted.
@@ -70,12 +70,12 @@ impl<'w> ItemChange<'w> {
 #[error("the changes of a partition's counters overflow")]
 pub(crate) struct DeltaOverflow;
 
-impl<'w> Group<'w> {
+impl<'w> CommitGroup<'w> {
     /// Sorts the writes, keeps the last one of each row, and sums up the changes of each partition.
     pub(crate) fn of(
         writes: &mut dyn Iterator<Item = &'w Write>,
-    ) -> Result<Group<'w>, DeltaOverflow> {
-        let mut group = Group {
+    ) -> Result<CommitGroup<'w>, DeltaOverflow> {
+        let mut group = CommitGroup {
             items: Vec::new(),
             partitions: Vec::new(),
             rebuilds: BTreeMap::new(),
@@ -298,7 +298,7 @@ mod tests {
             put("b", "x", b"3", 2),
             put("b", "y", b"4", -3),
         ];
-        let group = Group::of(&mut writes.iter()).unwrap();
+        let group = CommitGroup::of(&mut writes.iter()).unwrap();
         let of_y = |change: &&ItemChange<'_>| change.sort_key == "y";
         let sums: Vec<_> = group
             .partitions
@@ -327,7 +327,7 @@ mod tests {
         let writes = [put("a", "x", b"1", 1), put("a", "y", b"2", 1)];
         let removed = [&writes[0], &remove(&writes[0])];
         let put = [&remove(&writes[1]), &writes[1]];
-        let group = Group::of(&mut removed.into_iter().chain(put)).unwrap();
+        let group = CommitGroup::of(&mut removed.into_iter().chain(put)).unwrap();
         let rows: Vec<_> = group
             .items
             .iter()
@@ -355,7 +355,7 @@ mod tests {
             shard(7, 3),
             control(b"new"),
         ];
-        let group = Group::of(&mut writes.iter()).unwrap();
+        let group = CommitGroup::of(&mut writes.iter()).unwrap();
         let shards: Vec<_> = group
             .shards
             .iter()
@@ -368,12 +368,21 @@ mod tests {
     #[test]
     fn a_partition_whose_changes_cancel_out_is_left_alone() {
         let writes = [put("a", "x", b"1", 5), put("a", "y", b"2", -5)];
-        assert_eq!(Group::of(&mut writes.iter()).unwrap().partitions.len(), 0);
+        assert_eq!(
+            CommitGroup::of(&mut writes.iter())
+                .unwrap()
+                .partitions
+                .len(),
+            0
+        );
     }
 
     #[test]
     fn a_sum_that_overflows_is_refused() {
         let writes = [put("a", "x", b"1", i64::MAX), put("a", "y", b"2", 1)];
-        assert_eq!(Group::of(&mut writes.iter()).err(), Some(DeltaOverflow));
+        assert_eq!(
+            CommitGroup::of(&mut writes.iter()).err(),
+            Some(DeltaOverflow)
+        );
     }
 }

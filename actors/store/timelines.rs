@@ -8,7 +8,7 @@
 //!
 //! A damaged row counts as missing. Subscribers are then told of a loss, which keeps their data.
 
-use crate::group::Group;
+use crate::group::CommitGroup;
 use crate::keys::environment::{decode_u64, decode_u64s, encode_u64, encode_u64s};
 use crate::rows::{Keyspace, RowView};
 use crate::{CommitError, StoreError};
@@ -118,7 +118,7 @@ impl Timelines {
 
     /// The change that committing `group` would be. A store's first commit always is one, so that
     /// a stamp can name a store without items too.
-    pub(crate) fn next_change(&self, group: &Group<'_>) -> Option<StoreChange> {
+    pub(crate) fn next_change(&self, group: &CommitGroup<'_>) -> Option<StoreChange> {
         let mut state = lock(&self.state);
         let (timeline, clock) = state.running.as_mut()?;
 
@@ -196,7 +196,7 @@ mod tests {
 
     fn commit(timelines: &Timelines) -> StoreChange {
         let writes = [Write::EmptyChange];
-        let group = Group::of(&mut writes.iter()).unwrap();
+        let group = CommitGroup::of(&mut writes.iter()).unwrap();
         let change = timelines.next_change(&group).unwrap();
         timelines.committed(change);
         change

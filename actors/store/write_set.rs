@@ -1,7 +1,7 @@
 //! The write set of a group: the encoded rows that the journal records and the tree receives.
 
 use super::deleted_runs::{self, RunChanges};
-use super::group::Group;
+use super::group::CommitGroup;
 use super::integrity::rebuild::{Corrections, rebuild};
 use super::keys::{self, buckets, expiries, items, names, partitions, shards};
 use super::partition::{PartitionDelta, PartitionState, StoredPartition};
@@ -42,7 +42,7 @@ impl<'w> WriteSet<'w> {
     /// [`CommitError::Broken`] if the store cannot be read, or a write removes more than the items
     /// of its partition hold.
     pub(crate) fn of(
-        group: &Group<'w>,
+        group: &CommitGroup<'w>,
         view: &impl RowView,
         digests: &SegmentDigests,
     ) -> Result<WriteSet<'w>, CommitError> {
@@ -118,7 +118,7 @@ impl<'w> WriteSet<'w> {
     }
 
     /// Adds the rows of the history, in which the group is `change`.
-    pub(crate) fn push_history(&mut self, group: &Group<'w>, change: Option<StoreChange>) {
+    pub(crate) fn push_history(&mut self, group: &CommitGroup<'w>, change: Option<StoreChange>) {
         if let Some((key, row)) = change.map(timelines::change_row) {
             let value = self.encode(|buffer| buffer.extend(row));
             self.push(Keyspace::History, &key, value);
@@ -132,7 +132,7 @@ impl<'w> WriteSet<'w> {
     /// Adds the rows of the index, the names and the deleted runs, and sums up their changes.
     fn push_partitions(
         &mut self,
-        group: &Group<'w>,
+        group: &CommitGroup<'w>,
         view: &impl RowView,
         digests: &SegmentDigests,
     ) -> Result<(), CommitError> {
@@ -212,7 +212,7 @@ impl<'w> WriteSet<'w> {
     /// Records the ids of the buckets that had no items here.
     fn push_buckets(
         &mut self,
-        group: &Group<'w>,
+        group: &CommitGroup<'w>,
         view: &impl RowView,
         digests: &SegmentDigests,
     ) -> Result<(), StoreError> {

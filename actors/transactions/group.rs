@@ -1,5 +1,5 @@
-//! A group: the queued transactions of one shard that are decided together, one after the other, in
-//! one proposal.
+//! A transaction group: the queued transactions of one shard that are decided together, one after
+//! the other, in one proposal.
 //!
 //! The proposal also records the outcome of each transaction that has an id:
 //!
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::knob::Knob;
-use troupe_base::limits::{CONDITIONAL_GROUP_BYTES_MAX, CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS};
+use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS, TRANSACTION_GROUP_BYTES_MAX};
 use troupe_base::mutation;
 use troupe_causality::{Context, Item};
 use troupe_quorum::message::transaction::{
@@ -63,7 +63,7 @@ pub(crate) fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>)
             .sum::<usize>();
 
         let is_full = (items + taken).max(requests + 1) > CONDITIONAL_ITEMS_MAX
-            || bytes > Knob::ConditionalGroupBytes.or(CONDITIONAL_GROUP_BYTES_MAX);
+            || bytes > Knob::TransactionGroupBytes.or(TRANSACTION_GROUP_BYTES_MAX);
         if requests > 0 && is_full {
             break;
         }
@@ -126,7 +126,7 @@ pub(crate) fn list_candidates(
 
 /// The requests of a group, and the items that they name.
 #[derive(Clone, Debug)]
-pub(super) struct Group {
+pub(super) struct TransactionGroup {
     requests: Vec<QueuedTransaction>,
     /// Each item with the request that first names it, in that order.
     items: Vec<(usize, ItemKey)>,
@@ -142,9 +142,9 @@ pub(super) struct MergedItems {
     /// Stripped by `own_clock`, unless the item differs.
     items: Vec<MergedItem>,
     own_clock: Context,
-    /// In the order of [`Group::ids`].
+    /// In the order of [`TransactionGroup::ids`].
     outcomes: Vec<KnownOutcome>,
-    /// Whether a replica may have values that [`Group::heads`] lack.
+    /// Whether a replica may have values that [`TransactionGroup::heads`] lack.
     has_unlisted_keys: bool,
 }
 
@@ -185,7 +185,7 @@ pub(super) struct Evaluation {
 
 /// The state between two requests of a group.
 struct Evaluator<'g> {
-    group: &'g Group,
+    group: &'g TransactionGroup,
     merged: &'g MergedItems,
     applier: Applier,
     written: BTreeMap<ItemKey, (&'g Partition, Item<'g>)>,
@@ -316,8 +316,8 @@ impl MergedItems {
     }
 }
 
-impl Group {
-    pub(super) fn new(requests: Vec<QueuedTransaction>) -> Group {
+impl TransactionGroup {
+    pub(super) fn new(requests: Vec<QueuedTransaction>) -> TransactionGroup {
         let mut items = Vec::new();
         let mut places = BTreeMap::new();
         let mut seen = BTreeSet::new();
@@ -343,7 +343,7 @@ impl Group {
             }
         }
 
-        Group {
+        TransactionGroup {
             requests,
             items,
             places,

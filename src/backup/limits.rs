@@ -8,7 +8,7 @@ use std::time::Duration;
 pub(crate) const CHUNK_BYTES: u64 = if cfg!(test) { 256 } else { 256 << 10 };
 
 /// A group of partitions ends at this size, and a partition of this size is split into chunks.
-pub(crate) const GROUP_BYTES_MAX: u64 = 4 * CHUNK_BYTES;
+pub(crate) const PARTITION_GROUP_BYTES_MAX: u64 = 4 * CHUNK_BYTES;
 
 /// What an item or a key is taken to need besides its known bytes.
 pub(crate) const ITEM_BYTES_FIXED: usize = 64;

@@ -1,6 +1,6 @@
 //! The limits of fair queueing and of admission.
 
-use super::{COMMITTER_BATCHES_MAX, COMMITTER_BYTES_MAX, GROUP_BYTES_MAX};
+use super::{COMMIT_GROUP_BYTES_MAX, COMMITTER_BATCHES_MAX, COMMITTER_BYTES_MAX};
 
 /// The accounts without waiting work whose past use one fork of a fair queue remembers. Beyond it,
 /// the smallest debt is forgiven.
@@ -26,7 +26,7 @@ pub const SMALL_WRITE_COST_MAX: usize = 32 << 10;
 
 /// The cost of users' batches and transactions that run on a node at once, besides small ones and
 /// one large one: two commits of the committer. Further ones wait.
-pub const ADMITTED_COST_MAX: usize = 2 * GROUP_BYTES_MAX;
+pub const ADMITTED_COST_MAX: usize = 2 * COMMIT_GROUP_BYTES_MAX;
 
 /// The cost from which a write holds a shard's thread for milliseconds. Those of users run one at a
 /// time on a node.

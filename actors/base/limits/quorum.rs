@@ -111,13 +111,13 @@ pub const MARKER_PAIRS_MAX: usize = (MARKER_BYTES_MAX - 8) / 16;
 /// them all before it handles anything else of the shard. Beyond it: 400.
 pub const CONDITIONAL_ITEMS_MAX: usize = 1000;
 
-/// Bytes of new values in a group of conditional writes, unless a single request has more. The
-/// others wait for the next group, so that small writes are not held up by many large ones.
-pub const CONDITIONAL_GROUP_BYTES_MAX: usize = 1 << 20;
+/// Bytes of new values in a transaction group, unless a single request has more. The others wait
+/// for the next group, so that small writes are not held up by many large ones.
+pub const TRANSACTION_GROUP_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of the items that a group of conditional writes reads at one replica, and of their new
-/// states. Every replica keeps a proposal in memory and in one row. A single item is always
-/// accepted. Beyond it: 413.
+/// Bytes of the items that a transaction group reads at one replica, and of their new states. Every
+/// replica keeps a proposal in memory and in one row. A single item is always accepted. Beyond it:
+/// 413.
 pub const PROPOSAL_BYTES_MAX: usize = 16 << 20;
 
 /// Bytes of a proposal that replicas keep until the next one. A larger one is removed as soon as it

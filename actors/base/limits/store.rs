@@ -50,7 +50,7 @@ pub const READ_AHEAD_AFTER_BYTES: usize = PAGE_BYTES_MAX;
 /// rarely less.
 pub const READ_AHEAD_CALL_BYTES: u64 = 128 << 10;
 
-/// How long a full committer refuses growing writes before it retries with one group, in
+/// How long a full committer refuses growing writes before it retries with one commit group, in
 /// milliseconds.
 pub const FULL_PROBE_INTERVAL_MS: u64 = 1000;
 
@@ -107,8 +107,8 @@ pub const CHECKPOINT_SMALL_BYTES: u64 = 256 << 10;
 pub const CHECKPOINT_SMALL_INTERVAL_MS: u64 = 120_000;
 
 /// Bounds of the rows per checkpoint transaction (fewer when space is short). The number adapts so
-/// that a transaction writes for about [`CHECKPOINT_STEP_MS`], because a group's sync waits while
-/// the disk writes its pages.
+/// that a transaction writes for about [`CHECKPOINT_STEP_MS`], because a commit group's sync waits
+/// while the disk writes its pages.
 pub const CHECKPOINT_STEP_ROWS: std::ops::RangeInclusive<usize> = 64..=16_384;
 
 /// Bytes of rows that one transaction of a checkpoint writes, unless a single row is larger. LMDB
@@ -123,9 +123,9 @@ pub const CHECKPOINT_STEP_PARTITIONS_MAX: usize = 1_024;
 /// measured to take longer, their time is the target.
 pub const CHECKPOINT_STEP_MS: u64 = 100;
 
-/// Longest delay of a group when the journal is nearly full, in milliseconds. The delay slows
-/// writers to the rate of the checkpoints. Without it they would fill the journal and stall. It
-/// adds to the group's flush, which slows writers by itself on a slow disk.
+/// Longest delay of a commit group when the journal is nearly full, in milliseconds. The delay
+/// slows writers to the rate of the checkpoints. Without it they would fill the journal and stall.
+/// It adds to the group's flush, which slows writers by itself on a slow disk.
 pub const BACK_PRESSURE_MS_MAX: u64 = 100;
 
 /// The pause between two syncs of a relaxed journal, in milliseconds. A machine crash may lose the

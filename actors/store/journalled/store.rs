@@ -2,7 +2,7 @@
 
 use super::snapshot::{JournalledSnapshot, Memtables};
 use super::{Commits, Durability, JournalStats, marks};
-use crate::group::Group;
+use crate::group::CommitGroup;
 use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::Journal;
 use crate::journal::record::{self, HEAD_BYTES, RecordBuilder, row_bytes};
@@ -353,7 +353,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             .committing
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let group = Group::of(writes)?;
+        let group = CommitGroup::of(writes)?;
         let began = monotonic_now();
 
         if let Some(raised) = group.format.filter(|raised| *raised > *format) {

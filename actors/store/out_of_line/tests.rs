@@ -1,5 +1,5 @@
 use super::*;
-use crate::group::Group;
+use crate::group::CommitGroup;
 use crate::rows::RowChange;
 use crate::tests::{MemoryStore, memory_store};
 use crate::tree::Tree;
@@ -103,7 +103,7 @@ fn adding_a_small_sibling_rewrites_no_large_value() {
         .commit(&mut [put(&Item::empty(), &full)].iter())
         .unwrap();
     let write = put(&full, &with(&full, 17, 1, false));
-    let group = Group::of(&mut std::iter::once(&write)).unwrap();
+    let group = CommitGroup::of(&mut std::iter::once(&write)).unwrap();
     let rows = WriteSet::of(&group, &store.snapshot().unwrap(), store.digests()).unwrap();
     let bytes: usize = rows
         .iter()

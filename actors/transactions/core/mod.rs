@@ -37,7 +37,7 @@ mod proposal;
 
 use self::proposal::{GroupProposal, ProposalState};
 use crate::apply::LeaderTime;
-use crate::group::{Evaluation, Group, MergedItems, Predecessor, QueuedTransaction};
+use crate::group::{Evaluation, MergedItems, Predecessor, QueuedTransaction, TransactionGroup};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -174,7 +174,7 @@ pub enum Effect {
 pub struct Decision {
     plan: DecisionPlan,
     term: LeaderTerm,
-    group: Group,
+    group: TransactionGroup,
     /// The ballot of the present attempt. It is also in `term` while it may carry a new proposal.
     ballot: RegisterBallot,
     ballots_since_pause: u32,
@@ -381,7 +381,7 @@ impl Decision {
         let mut decision = Decision {
             plan,
             term,
-            group: Group::new(requests),
+            group: TransactionGroup::new(requests),
             ballot: term.ballot.unwrap_or_default(),
             ballots_since_pause: 0,
             pauses_made: 0,

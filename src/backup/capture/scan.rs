@@ -10,7 +10,8 @@ use crate::cluster::Cluster;
 use crate::cluster::request::{Keys, ListedPartition};
 use crate::error::BackupError;
 use crate::limits::{
-    CHUNK_BYTES, GROUP_BYTES_MAX, ITEM_BYTES_FIXED, LOOKUPS_MAX, OBJECT_BYTES, REQUESTS_MAX,
+    CHUNK_BYTES, ITEM_BYTES_FIXED, LOOKUPS_MAX, OBJECT_BYTES, PARTITION_GROUP_BYTES_MAX,
+    REQUESTS_MAX,
 };
 use crate::meter::Meter;
 use crate::record::Record;
@@ -83,11 +84,11 @@ impl Scanner<'_> {
             let mut bytes = 0;
             while let Some(partition) = partitions.try_next().await? {
                 // A large partition is a group by itself, so it is kept for the next step.
-                if weight(&partition) >= GROUP_BYTES_MAX && !group.is_empty() {
+                if weight(&partition) >= PARTITION_GROUP_BYTES_MAX && !group.is_empty() {
                     return Ok(Some((group, (partitions, Some(partition)))));
                 }
                 bytes += weight(&partition);
-                let is_last = bytes >= GROUP_BYTES_MAX
+                let is_last = bytes >= PARTITION_GROUP_BYTES_MAX
                     || is_boundary(partition.key.as_str(), weight(&partition));
                 group.push(partition);
                 if is_last {
@@ -144,7 +145,7 @@ impl Scanner<'_> {
     async fn store(&self, group: &[ListedPartition]) -> Result<Baseline, BackupError> {
         let is_large = group
             .iter()
-            .any(|partition| weight(partition) >= GROUP_BYTES_MAX);
+            .any(|partition| weight(partition) >= PARTITION_GROUP_BYTES_MAX);
         let reads: Vec<_> = group
             .iter()
             .map(|partition| (partition.key.clone(), Keys::After(None)))

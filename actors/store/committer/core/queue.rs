@@ -1,13 +1,14 @@
 //! Selects the waiting batches for the next commit.
 //!
 //! The oldest batch is always taken, however large, so that none starves. The smallest ones follow,
-//! up to [`GROUP_BYTES_MAX`], so that a small write does not wait for all large ones before it. An
-//! owner's batches keep their order: a batch is a candidate only after its predecessors are taken.
+//! up to [`COMMIT_GROUP_BYTES_MAX`], so that a small write does not wait for all large ones before
+//! it. An owner's batches keep their order: a batch is a candidate only after its predecessors are
+//! taken.
 
 use crate::committer::{Batch, Owner};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use troupe_base::knob::Knob;
-use troupe_base::limits::{GROUP_BATCHES_MAX, GROUP_BYTES_MAX};
+use troupe_base::limits::{COMMIT_GROUP_BATCHES_MAX, COMMIT_GROUP_BYTES_MAX};
 
 /// Batches in the order of arrival.
 #[derive(Debug)]
@@ -54,7 +55,8 @@ impl<B> BatchQueue<B> {
             .skip(1)
             .map(|batch| batch.bytes)
             .fold(0, usize::saturating_add);
-        self.0.len() <= Knob::GroupBatches.or(GROUP_BATCHES_MAX) && bytes <= GROUP_BYTES_MAX
+        self.0.len() <= Knob::CommitGroupBatches.or(COMMIT_GROUP_BATCHES_MAX)
+            && bytes <= COMMIT_GROUP_BYTES_MAX
     }
 
     /// The indices of the next group's batches.
@@ -77,7 +79,9 @@ impl<B> BatchQueue<B> {
         let mut bytes = 0_usize;
         while let Some((of_batch, at)) = heads.pop_first() {
             bytes = bytes.saturating_add(of_batch);
-            if chosen.len() == Knob::GroupBatches.or(GROUP_BATCHES_MAX) || bytes > GROUP_BYTES_MAX {
+            if chosen.len() == Knob::CommitGroupBatches.or(COMMIT_GROUP_BATCHES_MAX)
+                || bytes > COMMIT_GROUP_BYTES_MAX
+            {
                 break;
             }
             chosen.insert(at);

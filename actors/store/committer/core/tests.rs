@@ -1,7 +1,7 @@
 use super::*;
 use crate::FailureCause;
 use troupe_base::ids::ShardIndex;
-use troupe_base::limits::GROUP_BYTES_MAX;
+use troupe_base::limits::COMMIT_GROUP_BYTES_MAX;
 
 fn batch(
     order: u64,
@@ -109,7 +109,7 @@ fn everything_that_queued_up_is_one_group_and_is_answered_after_it() {
 #[test]
 fn a_group_is_committed_only_after_the_mailbox_is_drained() {
     let large = |order, name, shard| Batch {
-        bytes: GROUP_BYTES_MAX,
+        bytes: COMMIT_GROUP_BYTES_MAX,
         ..put(order, name, shard, 0)
     };
     let a = large(1, "a", 1);
@@ -471,7 +471,7 @@ mod queue {
     use super::super::*;
     use crate::committer::Fence;
     use troupe_base::ids::ShardIndex;
-    use troupe_base::limits::{GROUP_BATCHES_MAX, GROUP_BYTES_MAX};
+    use troupe_base::limits::{COMMIT_GROUP_BATCHES_MAX, COMMIT_GROUP_BYTES_MAX};
 
     fn batch(order: u64, shard: usize, bytes: usize) -> Batch<()> {
         let owner = Owner::Shard(ShardIndex::new(shard).unwrap());
@@ -499,7 +499,7 @@ mod queue {
         assert!(queue.is_empty() && queue.take_group().is_empty());
     }
 
-    const LARGE: usize = GROUP_BYTES_MAX;
+    const LARGE: usize = COMMIT_GROUP_BYTES_MAX;
 
     #[test]
     fn batches_that_fit_form_one_group() {
@@ -533,11 +533,11 @@ mod queue {
         queue.push(batch(0, 1, 1));
         queue.push(batch(1, 2, LARGE));
         for round in 0..3_u64 {
-            for n in 0..2 * GROUP_BATCHES_MAX {
+            for n in 0..2 * COMMIT_GROUP_BATCHES_MAX {
                 queue.push(batch(10_000 * (round + 1) + n as u64, 3 + n % 500, 1));
             }
             let group = queue.take_group();
-            assert_eq!(group.len(), GROUP_BATCHES_MAX);
+            assert_eq!(group.len(), COMMIT_GROUP_BATCHES_MAX);
             assert!(group.is_sorted_by_key(|batch| batch.order));
             assert_eq!(
                 group.iter().any(|batch| batch.bytes == LARGE),
