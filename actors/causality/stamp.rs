@@ -7,7 +7,7 @@
 //! stamp      head, node*, [received, node*]
 //! head       "stamped!" ‖ time of issue in ms, 56 bits ‖ needed, 8 bits
 //! received   "received" ‖ needed, 64 bits
-//! node       its id's first 32 bits ‖ timeline, 48 bits ‖ position, 48 bits
+//! node       its id's first 32 bits ‖ timeline, 48 bits ‖ commit number, 48 bits
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -42,13 +42,13 @@ impl Timeline {
 pub struct StoreChange {
     pub timeline: Timeline,
     /// Counts the store's changes from 1, through all its timelines.
-    pub position: u64,
+    pub commit_number: u64,
 }
 
 impl StoreChange {
     /// Whether a store whose last change is this one certainly has `earlier`.
     pub fn continues(self, earlier: StoreChange) -> bool {
-        self.timeline == earlier.timeline && self.position >= earlier.position
+        self.timeline == earlier.timeline && self.commit_number >= earlier.commit_number
     }
 }
 
@@ -107,7 +107,7 @@ impl Frontier {
         self.changes.iter().map(|(NodeTag(node), change)| {
             let timeline = change.timeline.0 & LOW_48_BITS;
             let high = (u64::from(*node) << 32) | (timeline >> 16);
-            let low = (timeline << 48) | (change.position & LOW_48_BITS);
+            let low = (timeline << 48) | (change.commit_number & LOW_48_BITS);
             (WriterId(high), low)
         })
     }
@@ -118,7 +118,7 @@ impl Frontier {
         let unpack = |&(WriterId(high), low): &(WriterId, u64)| {
             let change = StoreChange {
                 timeline: Timeline::new((high << 16) | (low >> 48)),
-                position: low & LOW_48_BITS,
+                commit_number: low & LOW_48_BITS,
             };
             (NodeTag((high >> 32) as u32), change)
         };
@@ -188,9 +188,15 @@ mod tests {
 
     fn frontier() -> impl Strategy<Value = Frontier> {
         let change = (any::<u32>(), any::<u64>(), 0..LOW_48_BITS);
-        let change = change.prop_map(|(node, timeline, position)| {
+        let change = change.prop_map(|(node, timeline, commit_number)| {
             let timeline = Timeline::new(timeline);
-            (NodeTag(node), StoreChange { timeline, position })
+            (
+                NodeTag(node),
+                StoreChange {
+                    timeline,
+                    commit_number,
+                },
+            )
         });
         (prop::collection::vec(change, 0..8), any::<u8>())
             .prop_map(|(changes, needed)| Frontier { changes, needed })

@@ -220,9 +220,12 @@ mod tests {
     use super::*;
     use troupe_causality::{NodeTag, Timeline};
 
-    fn change((timeline, position): (u64, u64)) -> StoreChange {
+    fn change((timeline, commit_number): (u64, u64)) -> StoreChange {
         let timeline = Timeline::new(timeline);
-        StoreChange { timeline, position }
+        StoreChange {
+            timeline,
+            commit_number,
+        }
     }
 
     /// The stamp agrees with the backup on two replicas, and names `third` for the other.

@@ -31,7 +31,7 @@ pub(crate) struct CommitGroup<'w> {
     pub(crate) format: Option<FormatVersion>,
     /// Whether any write grows the store.
     pub(crate) grows: bool,
-    /// Whether it gets a position in the history. The notes of backups and the collection of a
+    /// Whether it gets a commit number in the history. The notes of backups and the collection of a
     /// tombstone need none, because no subscriber sees them.
     pub(crate) is_change: bool,
     /// See [`Write::PutAdoptedHistory`].

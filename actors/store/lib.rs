@@ -197,7 +197,7 @@ pub enum Write {
     RaiseFormat(FormatVersion),
     /// Replaces the record of what this node vouches for beyond its own timelines.
     PutAdoptedHistory(Vec<u8>),
-    /// Gives the commit the next position of the history, although no item changes.
+    /// Gives the commit the next number in the history, although no item changes.
     EmptyChange,
     /// Replaces a row of the control plane.
     PutControl {

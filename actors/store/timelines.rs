@@ -2,7 +2,7 @@
 //! items, so they go back with them. See `docs/design/history.md`.
 //!
 //! ```text
-//! timeline u64 BE  →  its last position u64 BE ‖ CRC32C u32 BE
+//! timeline u64 BE  →  its last commit number u64 BE ‖ CRC32C u32 BE
 //! "adopted"        →  the content of `Write::PutAdoptedHistory` ‖ CRC32C u32 BE
 //! ```
 //!
@@ -57,7 +57,8 @@ impl Timelines {
         lock(&self.state).running = Some((timeline, LeaseClock::start()));
     }
 
-    /// Covers every snapshot that was taken before this call. Its position is 0 if there is none.
+    /// Covers every snapshot that was taken before this call. Its commit number is 0 if there is
+    /// none.
     pub fn last_change(&self) -> StoreChange {
         lock(&self.state).last
     }
@@ -75,15 +76,18 @@ impl Timelines {
     /// Whether this store has made the change, and still has it.
     pub fn contains(&self, change: StoreChange) -> bool {
         let end = lock(&self.state).ends.get(&change.timeline).copied();
-        end.is_some_and(|end| change.position <= end)
+        end.is_some_and(|end| change.commit_number <= end)
     }
 
     /// The last change of each timeline, the newest first.
     pub fn ends(&self) -> Vec<StoreChange> {
-        let change = |(&timeline, &position)| StoreChange { timeline, position };
+        let change = |(&timeline, &commit_number)| StoreChange {
+            timeline,
+            commit_number,
+        };
         let state = lock(&self.state);
         let mut ends: Vec<StoreChange> = state.ends.iter().map(change).collect();
-        ends.sort_by_key(|end| std::cmp::Reverse(end.position));
+        ends.sort_by_key(|end| std::cmp::Reverse(end.commit_number));
         ends
     }
 
@@ -110,8 +114,11 @@ impl Timelines {
             lock(&self.state).adopted_at_opening = is_whole.then(|| content.to_vec())?;
         } else {
             let timeline = Timeline::new(decode_u64(key)?);
-            let [position] = decode_u64s(value)?;
-            self.committed(StoreChange { timeline, position });
+            let [commit_number] = decode_u64s(value)?;
+            self.committed(StoreChange {
+                timeline,
+                commit_number,
+            });
         }
         Some(())
     }
@@ -131,9 +138,9 @@ impl Timelines {
 
         let next = StoreChange {
             timeline: *timeline,
-            position: state.last.position + 1,
+            commit_number: state.last.commit_number + 1,
         };
-        (group.is_change || next.position == 1).then_some(next)
+        (group.is_change || next.commit_number == 1).then_some(next)
     }
 
     /// Runs a commit whose rows become visible as they become durable. Its change can be recorded
@@ -169,8 +176,8 @@ impl Timelines {
     pub(crate) fn committed(&self, change: StoreChange) {
         let mut state = lock(&self.state);
         let end = state.ends.entry(change.timeline).or_default();
-        *end = change.position.max(*end);
-        if change.position > state.last.position {
+        *end = change.commit_number.max(*end);
+        if change.commit_number > state.last.commit_number {
             state.last = change;
         }
     }
@@ -179,7 +186,7 @@ impl Timelines {
 /// The key and value of the row that records a change.
 pub(crate) fn change_row(change: StoreChange) -> ([u8; 8], Vec<u8>) {
     let key = encode_u64(change.timeline.number());
-    (key, encode_u64s([change.position]))
+    (key, encode_u64s([change.commit_number]))
 }
 
 /// The key and value of the row with the adopted history.

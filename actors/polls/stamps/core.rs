@@ -117,7 +117,7 @@ mod tests {
         let node = |letter: u8| NodeId([letter; 32]);
         let change = |letter: u8| StoreChange {
             timeline: Timeline::new(letter.into()),
-            position: 1,
+            commit_number: 1,
         };
         let nodes: Vec<NodeId> = replicas.bytes().map(node).collect();
         let set = ReplicaSet::new(&nodes, Consistency::Consistent);

@@ -271,7 +271,7 @@ impl StampKeeper {
     }
 
     fn newest_named(&self, node: NodeId) -> Option<StoreChange> {
-        self.named(node).max_by_key(|it| it.position)
+        self.named(node).max_by_key(|it| it.commit_number)
     }
 
     /// What the next stamp names for a replica that has not answered.

@@ -98,8 +98,8 @@ impl History {
         let (last_mark, known) = heard.entry(node).or_insert((mark, progress));
         *last_mark = mark;
 
-        let is_overtaken =
-            known.running == progress.running && known.last.position > progress.last.position;
+        let is_overtaken = known.running == progress.running
+            && known.last.commit_number > progress.last.commit_number;
         if !is_overtaken {
             *known = progress;
         }
@@ -139,7 +139,7 @@ impl History {
             let (heard, progress) = *lock(&self.heard).get(&node)?;
             (heard > mark).then_some(progress.last)?
         };
-        (last.position > 0).then_some(last)
+        (last.commit_number > 0).then_some(last)
     }
 
     /// The shards for which this node vouches for `change`.
@@ -147,7 +147,7 @@ impl History {
         let adopted = lock(&self.adopted);
         let mut shards = adopted.shards_with(change);
         if self.timelines().contains(change) {
-            shards.extend_with(&adopted.shards_owned_at(change.position));
+            shards.extend_with(&adopted.shards_owned_at(change.commit_number));
         }
         shards
     }
@@ -255,7 +255,7 @@ impl History {
 
     /// Also makes a change that counts for `shards`, so that the next stamp can name one.
     async fn disown(&self, shards: &ShardSet) -> Result<(), PersistError> {
-        let upto = self.timelines().last_change().position;
+        let upto = self.timelines().last_change().commit_number;
         let forget = |adopted: &mut AdoptedHistory| adopted.forget(shards, upto);
         self.update(Some(Write::EmptyChange), forget).await
     }
@@ -290,7 +290,7 @@ impl History {
     fn entries_for(&self, shards: &ShardSet) -> Vec<HistoryEntry> {
         let adopted = lock(&self.adopted);
         let own = self.timelines().ends().into_iter();
-        own.map(|end| (end, adopted.shards_owned_at(end.position)))
+        own.map(|end| (end, adopted.shards_owned_at(end.commit_number)))
             .chain(adopted.entries().iter().copied())
             .map(|(end, vouched)| (end, vouched.within(shards)))
             .filter(|(_, vouched)| !vouched.is_empty())

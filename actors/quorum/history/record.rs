@@ -13,8 +13,8 @@ use troupe_control::layout::ShardSet;
 pub(super) struct AdoptedHistory {
     /// About the newest first.
     entries: Vec<HistoryEntry>,
-    /// Up to these positions, the store's own changes say nothing about these shards: it did not
-    /// hold them yet, or has lost rows of them since.
+    /// Up to these commit numbers, the store's own changes say nothing about these shards: it did
+    /// not hold them yet, or has lost rows of them since.
     disowned_upto: BTreeMap<ShardIndex, u64>,
     /// The rollbacks for which this node has raised an alarm.
     pub(super) reported: KnownRollbacks,
@@ -49,14 +49,16 @@ impl AdoptedHistory {
         vouched_shards(&self.entries, change)
     }
 
-    /// The shards for which the store's own change at `position` counts.
-    pub(super) fn shards_owned_at(&self, position: u64) -> ShardSet {
+    /// The shards for which the store's own change at `commit_number` counts.
+    pub(super) fn shards_owned_at(&self, commit_number: u64) -> ShardSet {
         let disowned = self.disowned_upto.iter();
-        let disowned = disowned.filter_map(|(shard, upto)| (position <= *upto).then_some(*shard));
+        let disowned =
+            disowned.filter_map(|(shard, upto)| (commit_number <= *upto).then_some(*shard));
         ShardSet::ALL.without(&disowned.collect())
     }
 
-    /// Drops all that it says of `shards`, and the store's own changes up to the position `upto`.
+    /// Drops all that it says of `shards`, and the store's own changes up to the commit number
+    /// `upto`.
     pub(super) fn forget(&mut self, shards: &ShardSet, upto: u64) {
         self.disowned_upto
             .extend(shards.indexes().map(|shard| (shard, upto)));
@@ -117,9 +119,12 @@ pub fn merge_entries(histories: Vec<Vec<HistoryEntry>>) -> Vec<HistoryEntry> {
 mod tests {
     use super::*;
 
-    fn change(timeline: u64, position: u64) -> StoreChange {
+    fn change(timeline: u64, commit_number: u64) -> StoreChange {
         let timeline = Timeline::new(timeline);
-        StoreChange { timeline, position }
+        StoreChange {
+            timeline,
+            commit_number,
+        }
     }
 
     fn shards(numbers: &[usize]) -> ShardSet {

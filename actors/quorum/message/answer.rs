@@ -8,7 +8,7 @@
 //! partitions     shards that may not vote [varint] instead of one bool ‖ upto 0 | 1 key ‖ [(key, counters, digest u64 LE)]
 //! subscribe      0 subscribed | 1 too many | 2 stopping
 //! changes        marker's pair 0 | 1 (writer, time) ‖ 0 everything | 1 [key] | 2 as the rows say | 3 marker expired ‖ [hash u64 LE]
-//!                pages and changes end with: running timeline ‖ last change's timeline ‖ position
+//!                pages and changes end with: running timeline ‖ last change (timeline ‖ number)
 //! changed keys   no vote ‖ upto 0 | 1 key ‖ [key]
 //! change log     no vote ‖ continuous bool ‖ [(partition key, sort key)] ‖ log ‖ offset ‖ end bool
 //! ```

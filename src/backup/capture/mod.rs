@@ -551,7 +551,7 @@ impl RunState<'_> {
             complete_until,
             time,
             run: leases.run,
-            position: 0,
+            ordinal: 0,
             contents: last.map_or(0, |last| last.manifest.contents + u64::from(!is_known)),
             changes: self.writer.objects.get(),
         };
@@ -561,7 +561,7 @@ impl RunState<'_> {
         let in_span = last
             .filter(|last| is_in_time && last.contents.is_whole == contents.is_whole)
             .filter(|last| last.manifest.generation == manifest.generation);
-        manifest.position = in_span.map_or(0, |last| last.manifest.position + 1);
+        manifest.ordinal = in_span.map_or(0, |last| last.manifest.ordinal + 1);
 
         if !is_known {
             self.describe(manifest, &catalog, &contents).await?;

@@ -102,27 +102,24 @@ impl Repository {
     pub async fn spans(&self) -> Result<Vec<BackupSpan>, BackupError> {
         let mut manifests = self.manifests();
         let mut spans = Vec::<BackupSpan>::new();
-        // For each run, its oldest span so far and the position at which that begins.
+        // For each run, its oldest span so far and the ordinal at which that begins.
         let mut oldest: BTreeMap<RunId, (usize, u64)> = BTreeMap::new();
         while let Some(manifest) = manifests.try_next().await? {
             let Manifest {
-                time,
-                run,
-                position,
-                ..
+                time, run, ordinal, ..
             } = manifest;
             if let Some((at, first)) = oldest.get_mut(&run)
-                && first.checked_sub(1) == Some(position)
+                && first.checked_sub(1) == Some(ordinal)
             {
                 spans[*at].from = time;
-                *first = position;
+                *first = ordinal;
                 spans[*at].backups += 1;
                 continue;
             }
 
             let contents = intact(self.contents(manifest).await)?;
             let is = |flag: fn(&Contents) -> bool| contents.as_ref().is_some_and(flag);
-            oldest.insert(run, (spans.len(), position));
+            oldest.insert(run, (spans.len(), ordinal));
             spans.push(BackupSpan {
                 from: time,
                 to: time,

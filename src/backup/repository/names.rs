@@ -6,7 +6,7 @@
 //! items/3f/3f…                                          a chunk: [Record]; a list: [ObjectId]; or a Baseline
 //! runs/RUN/BUCKET/changes-N                             [Record], in the order in which they were read
 //! runs/RUN/catalog-N, runs/RUN/contents-N               a Catalog, and the Contents that belong to it
-//! manifests/GENERATION-HOUR/UNTIL-TIME-RUN-POSITION-…   a ManifestBody; the name has the fields of Manifest
+//! manifests/GENERATION-HOUR/UNTIL-TIME-RUN-ORDINAL-…    a ManifestBody; the name has the fields of Manifest
 //! receipts/…                                            nothing: the manifest of the same name was written
 //! ```
 //!
@@ -64,7 +64,7 @@ pub(crate) struct Manifest {
     pub(crate) time: BackupTime,
     pub(crate) run: RunId,
     /// How many backups precede it in its span.
-    pub(crate) position: u64,
+    pub(crate) ordinal: u64,
     /// The number of its [`Contents`] and its catalog.
     pub(crate) contents: u64,
     /// How many objects of changes the run had written. The numbers of a bucket that it learns of
@@ -238,7 +238,7 @@ impl Name {
                 until,
                 time,
                 id,
-                position,
+                ordinal,
                 contents,
                 changes,
             ] => {
@@ -248,7 +248,7 @@ impl Name {
                     complete_until: BackupTime(until.parse().ok()?).min(time),
                     time,
                     run: run(id)?,
-                    position: position.parse().ok()?,
+                    ordinal: ordinal.parse().ok()?,
                     contents: contents.parse().ok()?,
                     changes: changes.parse().ok()?,
                 };
@@ -290,13 +290,13 @@ impl fmt::Display for Manifest {
             complete_until,
             time,
             run,
-            position,
+            ordinal,
             contents,
             changes,
         } = self;
         write!(
             f,
-            "{generation}-{}/{}-{}-{run}-{position}-{contents}-{changes}",
+            "{generation}-{}/{}-{}-{run}-{ordinal}-{contents}-{changes}",
             time.hour(),
             complete_until.0,
             time.0

@@ -139,7 +139,7 @@ fn what_is_stored_has_fixed_bytes() {
         complete_until: BackupTime(9),
         time: BackupTime(3_600_001),
         run: RunId(10),
-        position: 1,
+        ordinal: 1,
         contents: 2,
         changes: 3,
     };
@@ -280,10 +280,10 @@ fn a_mistyped_url_is_not_taken_for_a_folder() {
 proptest! {
     #[test]
     fn names_and_objects_are_read_as_they_were_written(numbers: [u64; 6], content: Vec<u8>) {
-        let [generation, time, run, position, contents, changes] = numbers;
+        let [generation, time, run, ordinal, contents, changes] = numbers;
         let time = BackupTime(time >> 20);
         let run = RunId(run);
-        let manifest = Manifest { generation, complete_until: BackupTime(time.0 / 2), time, run, position, contents, changes };
+        let manifest = Manifest { generation, complete_until: BackupTime(time.0 / 2), time, run, ordinal, contents, changes };
         let receipt = Name::Receipt(manifest);
         let manifest = Name::Manifest(manifest);
         let items = Name::Items(ObjectId::of(&content));

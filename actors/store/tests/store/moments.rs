@@ -28,8 +28,8 @@ impl InterruptedTree {
     fn read_and_stamp(&self) {
         if let Some(store) = self.store.get() {
             store.snapshot().unwrap();
-            let position = store.timelines().last_change().position;
-            self.stamped.lock().unwrap().push(position);
+            let commit_number = store.timelines().last_change().commit_number;
+            self.stamped.lock().unwrap().push(commit_number);
         }
     }
 }

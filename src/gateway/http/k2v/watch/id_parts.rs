@@ -86,7 +86,7 @@ pub(super) fn decode_key(text: &str) -> Option<String> {
 }
 
 #[cfg(test)]
-pub(super) fn stamp_of(nodes: u8, position: u64) -> HistoryStamp {
+pub(super) fn stamp_of(nodes: u8, commit_number: u64) -> HistoryStamp {
     use troupe_base::{clock::WallMs, ids::NodeId};
     use troupe_causality::{Frontier, NodeTag, StoreChange, Timeline};
 
@@ -94,7 +94,10 @@ pub(super) fn stamp_of(nodes: u8, position: u64) -> HistoryStamp {
         let timeline = Timeline::new(node.into());
         (
             NodeTag::of(NodeId([node; 32])),
-            StoreChange { timeline, position },
+            StoreChange {
+                timeline,
+                commit_number,
+            },
         )
     };
     HistoryStamp {
