@@ -7,7 +7,7 @@
 //!    refuses. A refusal leaves no trace.
 //! 2. **Submit** ([`Event::Submit`]). The new states enter the overlay and go to the committer. A
 //!    client's write also goes to the other replicas.
-//! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its
+//! 3. **Answer** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its
 //!    quorum is durable or can no longer be reached.
 
 use super::acceptor::{ReadOutcome, ShardAcceptor, read_for_leader};
@@ -249,11 +249,11 @@ impl ShardCore {
                 durable,
             } => {
                 self.in_flight.peer_answered(batch, peer, durable);
-                self.settle(batch, &mut effects);
+                self.answer_if_decided(batch, &mut effects);
             }
             Event::PeerLostData { peer } => {
                 for batch in self.in_flight.peer_lost_data(peer) {
-                    self.settle(batch, &mut effects);
+                    self.answer_if_decided(batch, &mut effects);
                 }
             }
 
@@ -1278,7 +1278,7 @@ impl ShardCore {
             self.clock.committed_up_to(last.time);
         }
 
-        self.settle(id, effects);
+        self.answer_if_decided(id, effects);
         let committed = dots.as_slice();
         mutation!(NotifyBeforeCommit => let committed = &committed[..0]);
         self.wake(committed, effects);
@@ -1351,7 +1351,7 @@ impl ShardCore {
     fn tick(&mut self, effects: &mut Vec<Effect>) {
         self.tick_is_scheduled = false;
         for id in self.in_flight.tick() {
-            self.settle(id, effects);
+            self.answer_if_decided(id, effects);
         }
         if self.in_flight.await_peers() {
             self.schedule_tick(effects);
@@ -1366,7 +1366,7 @@ impl ShardCore {
     }
 
     /// Answers a batch's request, once, as soon as its quorum is reached or has become unreachable.
-    fn settle(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
+    fn answer_if_decided(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
         let Some(batch) = self.in_flight.get_mut(id) else {
             return;
         };

@@ -174,7 +174,7 @@ impl Handshake {
                 return Err(HandshakeError::Duplicate(duplicate.clone()));
             }
 
-            self.settle(peer, &hello, there).await?;
+            self.resolve_duplicate(peer, &hello, there).await?;
             let run = PeerProcess::of(clock::monotonic_now(), &hello, there);
             let handle =
                 self.hub
@@ -255,7 +255,7 @@ impl Handshake {
                 opened.probe_peer().await?;
             }
 
-            match self.settle(peer, &hello, there).await {
+            match self.resolve_duplicate(peer, &hello, there).await {
                 Err(HandshakeError::Duplicate(duplicate)) => {
                     let rejection = Hello {
                         duplicate: Some(Box::new(duplicate.clone())),
@@ -312,7 +312,7 @@ impl Handshake {
     /// # Errors
     /// [`HandshakeError::Duplicate`] if the sender must exit, [`HandshakeError::NotAdmitted`] if
     /// this process must.
-    async fn settle(
+    async fn resolve_duplicate(
         &self,
         peer: NodeId,
         hello: &Hello,

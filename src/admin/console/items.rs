@@ -14,7 +14,7 @@ use troupe_gateway::http::k2v::rules::{
     check_layout, check_serving, check_still_open, checked_value,
 };
 use troupe_gateway::http::k2v::{Listing, Seconds, requested_expiry, set_if, transaction_of};
-use troupe_gateway::http::{ApiError, ResponseBudget, settle_any};
+use troupe_gateway::http::{ApiError, ResponseBudget, attach_share_if_any};
 use troupe_quorum::index::IndexEntry;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
@@ -71,8 +71,8 @@ impl Hash for ItemView {
 
 impl ItemView {
     /// Counts a response that was made of this item until it is sent.
-    pub(super) fn settle(self, response: HttpResponse) -> HttpResponse {
-        settle_any(response, self.share)
+    pub(super) fn attach_share(self, response: HttpResponse) -> HttpResponse {
+        attach_share_if_any(response, self.share)
     }
 }
 

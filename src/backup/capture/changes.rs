@@ -40,7 +40,7 @@ pub(super) struct ChangeReader {
     bucket: BucketId,
     pub(super) positions: BTreeMap<NodeId, LogPosition>,
     /// Whether nothing has changed since a hold, so that no batch is stored in part.
-    is_settled: bool,
+    is_consistent: bool,
     /// Until then, the batches must not be held again.
     pub(super) next_hold: Instant,
     /// Since when holds have failed without counting as a setback.
@@ -128,7 +128,7 @@ impl ChangeReader {
         ChangeReader {
             bucket,
             positions,
-            is_settled: false,
+            is_consistent: false,
             next_hold,
             failing_since: None,
             gaps: 0,
@@ -149,7 +149,7 @@ impl ChangeReader {
 
     /// Like [`ChangeReader::catch_up`], and the changes also include each acknowledged batch whole
     /// or not at all.
-    pub(super) async fn settle(
+    pub(super) async fn make_consistent(
         &mut self,
         cluster: Cluster<'_>,
         writer: &ChangeWriter<'_>,
@@ -159,7 +159,7 @@ impl ChangeReader {
             if !self.catch_up(cluster, writer).await? {
                 return Ok(false);
             }
-            if self.is_settled {
+            if self.is_consistent {
                 return Ok(true);
             }
         }
@@ -173,9 +173,9 @@ impl ChangeReader {
         };
         // The hold is released before any error is returned.
         let has_lasted = cluster.ask(Request::Release { bucket, hold }).await;
-        self.is_settled = is_caught_up? && has_lasted?;
+        self.is_consistent = is_caught_up? && has_lasted?;
 
-        if self.is_settled {
+        if self.is_consistent {
             self.failing_since = None;
         } else {
             let since = *self.failing_since.get_or_insert(began);
@@ -189,7 +189,7 @@ impl ChangeReader {
                 .elapsed()
                 .min(troupe_transactions::batch_gate::BATCH_HOLD)
                 * REST_FACTOR;
-        Ok(self.is_settled)
+        Ok(self.is_consistent)
     }
 
     async fn follow(
@@ -212,13 +212,13 @@ impl ChangeReader {
                 // replaced them during the gap.
                 writer.pending.borrow_mut().remove(&bucket);
                 self.positions = positions;
-                self.is_settled = false;
+                self.is_consistent = false;
                 self.gaps += 1;
                 self.setbacks += 1;
                 return Ok(false);
             }
 
-            self.is_settled &= keys.is_empty();
+            self.is_consistent &= keys.is_empty();
             let mut reads = Vec::new();
             for (partition, keys) in keys {
                 let keys = Vec::from_iter(keys);

@@ -143,9 +143,9 @@ struct RunState<'a> {
     /// The latest time by which expired values may have been left out of the scans and changes.
     hidden_upto_ms: u64,
     /// When the last round began that completed a backup.
-    settled: Option<Instant>,
+    last_backup: Option<Instant>,
     /// The same for a backup that omitted no bucket; at first, the start.
-    all_settled: Instant,
+    last_backup_of_all: Instant,
     started: Instant,
     /// Before the first manifest after this time, the run checks the repository for backups of
     /// another history.
@@ -194,8 +194,8 @@ impl<'a> Run<'a> {
             noted: None,
             day: 0,
             hidden_upto_ms,
-            settled: None,
-            all_settled: Instant::now(),
+            last_backup: None,
+            last_backup_of_all: Instant::now(),
             started: Instant::now(),
             next_check: Instant::now(),
         };
@@ -373,10 +373,9 @@ impl RunState<'_> {
         let is_ready =
             |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.reader.next_hold;
         // One bucket that cannot be followed must not cost the others their backups.
-        let may_omit = !interval.is_zero() && self.all_settled.elapsed() > interval + OMIT_AFTER;
-        let has_interval_passed = self
-            .settled
-            .is_none_or(|settled| began >= settled + interval);
+        let may_omit =
+            !interval.is_zero() && self.last_backup_of_all.elapsed() > interval + OMIT_AFTER;
+        let has_interval_passed = self.last_backup.is_none_or(|last| began >= last + interval);
         let is_due = has_interval_passed && (may_omit || self.buckets.values().all(is_ready));
 
         // Read after the items, the history would vouch for writes that the backup lacks.
@@ -387,24 +386,24 @@ impl RunState<'_> {
         };
 
         let rounds = self.buckets.iter_mut().map(async |(id, bucket)| {
-            let (is_settled, bytes) = bucket
+            let (is_consistent, bytes) = bucket
                 .follow(cluster, &self.writer, is_due && is_ready(bucket))
                 .await?;
-            Ok::<_, BackupError>((is_settled.then_some(*id), bytes))
+            Ok::<_, BackupError>((is_consistent.then_some(*id), bytes))
         });
         let outcomes: Vec<_> = stream::iter(rounds)
             .buffer_unordered(REQUESTS_MAX)
             .try_collect()
             .await?;
-        let settled: Vec<BucketId> = outcomes.iter().filter_map(|(id, _)| *id).collect();
+        let consistent: Vec<BucketId> = outcomes.iter().filter_map(|(id, _)| *id).collect();
 
         let mut backup = None;
-        if is_due && settled.len() == ids.len() {
+        if is_due && consistent.len() == ids.len() {
             backup = Some(
-                self.complete(catalog, history, &settled, BackupTime(now_ms), began)
+                self.complete(catalog, history, &consistent, BackupTime(now_ms), began)
                     .await?,
             );
-            self.all_settled = began;
+            self.last_backup_of_all = began;
             self.buckets
                 .values_mut()
                 .for_each(|bucket| bucket.reader.setbacks = 0);
@@ -413,8 +412,8 @@ impl RunState<'_> {
             }
         } else {
             self.report_setbacks(&catalog)?;
-            if may_omit && !settled.is_empty() {
-                self.complete(catalog, history, &settled, BackupTime(now_ms), began)
+            if may_omit && !consistent.is_empty() {
+                self.complete(catalog, history, &consistent, BackupTime(now_ms), began)
                     .await?;
             }
         }
@@ -465,7 +464,7 @@ impl RunState<'_> {
         if is_busy {
             return Duration::ZERO;
         }
-        let due = self.settled.map(|settled| settled + self.run.interval);
+        let due = self.last_backup.map(|last| last + self.run.interval);
         let until_due = due.and_then(|due| due.checked_duration_since(Instant::now()));
         until_due.unwrap_or(RETRY_PAUSE).min(FOLLOW_PAUSE)
     }
@@ -539,9 +538,8 @@ impl RunState<'_> {
 
         // A backup continues the span of the last one unless it is late, or differs in its
         // generation or in whether it has all buckets.
-        let settled_before = self.settled.replace(began);
-        let is_in_time =
-            settled_before.is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
+        let previous = self.last_backup.replace(began);
+        let is_in_time = previous.is_some_and(|last| last.elapsed() < interval + SPAN_GAP);
         let is_known = self
             .written
             .as_ref()
@@ -770,7 +768,8 @@ impl BucketState {
         }
     }
 
-    /// Returns whether the bucket is settled, if that `is_due`, and the bytes of its new changes.
+    /// Returns whether the bucket's changes are consistent, if that `is_due`, and the bytes of the
+    /// new ones.
     async fn follow(
         &mut self,
         cluster: Cluster<'_>,
@@ -780,15 +779,15 @@ impl BucketState {
         let gaps = self.reader.gaps;
         let bytes = self.reader.bytes;
         let reader = &mut self.reader;
-        let is_settled = if is_due {
-            reader.settle(cluster, writer).await?
+        let is_consistent = if is_due {
+            reader.make_consistent(cluster, writer).await?
         } else {
             reader.catch_up(cluster, writer).await?
         };
         if reader.gaps != gaps {
             self.discard_scans();
         }
-        Ok((is_settled && is_due, self.reader.bytes - bytes))
+        Ok((is_consistent && is_due, self.reader.bytes - bytes))
     }
 }
 

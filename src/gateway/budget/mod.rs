@@ -178,7 +178,8 @@ impl Budget {
 
     /// Waits for a share of an estimated size. Waiters of one account are served in order of
     /// arrival, and `bytes` is capped at the most that it can hold. The caller must build its
-    /// response and settle the share promptly, because only a few estimates may be open at a time.
+    /// response and set the share's size promptly, because only a few estimates may be open at a
+    /// time.
     ///
     /// # Errors
     /// No space became free within [`SHARE_TIMEOUT`].
@@ -379,7 +380,7 @@ impl Share {
 
     /// Replaces the estimate with the real size, which may overdraw the budget. If the caller must
     /// wait before it knows the size, it calls [`Share::hold`] first.
-    pub(crate) fn settle(&mut self, bytes: usize) {
+    pub(crate) fn set_size(&mut self, bytes: usize) {
         self.resize(if bytes > UNCOUNTED_BYTES_MAX {
             bytes
         } else {
@@ -391,7 +392,7 @@ impl Share {
     /// Keeps the estimated bytes but closes the estimate, so that other responses proceed while
     /// this one waits for other nodes.
     pub(crate) fn hold(&mut self) {
-        self.settle(self.amount);
+        self.set_size(self.amount);
     }
 
     /// Moves the share to `payer`, once the request is authenticated.

@@ -77,8 +77,8 @@ async fn accounts_are_served_round_robin_regardless_of_their_waiters() {
     let mut other = Box::pin(budget.estimate(key(2), 1));
     assert!(other.as_mut().now_or_never().is_none());
     // The first grant may go to the crowd, but the second goes to the other account.
-    open.pop().unwrap().settle(0);
-    open.pop().unwrap().settle(0);
+    open.pop().unwrap().set_size(0);
+    open.pop().unwrap().set_size(0);
     assert!(other.now_or_never().is_some_and(|share| share.is_ok()));
 }
 

@@ -519,7 +519,7 @@ impl Gateway {
             .body
             .read(bytes_max, grant.payer(), too_large)
             .await?;
-        metered.settle()?;
+        metered.charge()?;
         Ok(body)
     }
 

@@ -23,6 +23,6 @@ mod words;
 pub use error::ApiError;
 pub use grant::{Grant, Requester};
 pub use query::Query;
-pub use response_budget::{ResponseBudget, settle_any};
+pub use response_budget::{ResponseBudget, attach_share_if_any};
 pub use route::{Target, route};
 pub use words::check_head;

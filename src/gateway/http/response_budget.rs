@@ -115,8 +115,8 @@ impl ResponseBudget {
 }
 
 /// Resizes an estimated share to the response's length, and holds it until the response is sent.
-pub(crate) fn settle(response: HttpResponse, mut share: Share) -> HttpResponse {
-    share.settle(match response.body().size() {
+pub(crate) fn attach_share(response: HttpResponse, mut share: Share) -> HttpResponse {
+    share.set_size(match response.body().size() {
         BodySize::Sized(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
         // A stream counts its pages itself.
         BodySize::Stream | BodySize::None => 0,
@@ -125,9 +125,9 @@ pub(crate) fn settle(response: HttpResponse, mut share: Share) -> HttpResponse {
 }
 
 /// Counts a response until it is sent, unless it is too small to have a share.
-pub fn settle_any(response: HttpResponse, share: Option<Share>) -> HttpResponse {
+pub fn attach_share_if_any(response: HttpResponse, share: Option<Share>) -> HttpResponse {
     match share {
-        Some(share) => settle(response, share),
+        Some(share) => attach_share(response, share),
         None => response,
     }
 }

@@ -58,7 +58,7 @@ pub(super) struct MeteredBody<'r, 'b> {
 
 impl MeteredBody<'_, '_> {
     /// Charges what was read. Of large bodies that were admitted together, only the first passes.
-    pub(super) fn settle(&mut self) -> Result<(), RateExceeded> {
+    pub(super) fn charge(&mut self) -> Result<(), RateExceeded> {
         self.rates.admit(
             &self.grant.allowance(),
             Usage::Body(self.body.take_unannounced()),
@@ -69,7 +69,7 @@ impl MeteredBody<'_, '_> {
 impl Drop for MeteredBody<'_, '_> {
     fn drop(&mut self) {
         // The request has failed already if anything is left.
-        let _ = self.settle();
+        let _ = self.charge();
     }
 }
 

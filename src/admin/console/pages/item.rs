@@ -69,7 +69,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure>
         updates,
         ..Page::default()
     };
-    Ok(item.settle(page.respond(visit)))
+    Ok(item.attach_share(page.respond(visit)))
 }
 
 pub(super) fn new_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
@@ -118,7 +118,7 @@ pub(super) async fn download(visit: &Visit<'_>) -> Result<HttpResponse, CallFail
         ))
         .insert_header((CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"))
         .body(bytes);
-    Ok(item.settle(response))
+    Ok(item.attach_share(response))
 }
 
 /// The item that the query names. Keys that it lacks come from `form`.

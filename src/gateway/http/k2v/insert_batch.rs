@@ -110,7 +110,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
                 write.await
             }
         };
-        let receipts = quotas::settle(room, written.await)?;
+        let receipts = quotas::end_reservation(room, written.await)?;
 
         if !wants_tokens {
             return Ok(HttpResponse::NoContent().finish());

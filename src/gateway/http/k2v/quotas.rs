@@ -24,7 +24,8 @@ impl LimitedCaller {
     }
 }
 
-/// Reserves room for a write, if its caller is limited. Pass the result to [`settle`] afterwards.
+/// Reserves room for a write, if its caller is limited. Pass the result to [`end_reservation`]
+/// afterwards.
 pub(super) async fn reserve(
     caller: Option<LimitedCaller>,
     replicas: &Replicas,
@@ -42,13 +43,13 @@ pub(super) async fn reserve(
     let reservation = Box::pin(replicas.reserve(&quotas, demand())).await;
     match grant.check(&control) {
         Ok(()) => Ok(Some(reservation)),
-        Err(error) => settle(Some(reservation), Err(error)),
+        Err(error) => end_reservation(Some(reservation), Err(error)),
     }
 }
 
 /// Ends a reservation as the outcome of its write requires. A refusal does not show a user how much
 /// others store.
-pub(super) fn settle<T>(
+pub(super) fn end_reservation<T>(
     reservation: Option<QuotaReservation>,
     mut outcome: Result<T, ApiError>,
 ) -> Result<T, ApiError> {

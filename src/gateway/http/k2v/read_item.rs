@@ -11,7 +11,7 @@ use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
 use crate::http::preconditions::{Preconditions, ReadVerdict};
 use crate::http::query::Query;
-use crate::http::response_budget::{ResponseBudget, settle_any};
+use crate::http::response_budget::{ResponseBudget, attach_share_if_any};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpResponse, HttpResponseBuilder};
@@ -33,7 +33,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
             .memory
             .read_item(&item.replicas, &item.partition, &item.key, respond)
             .await?;
-        Ok(settle_any(response?, share))
+        Ok(attach_share_if_any(response?, share))
     })
 }
 
@@ -94,7 +94,7 @@ impl RequestedItem {
             self.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
 
         Ok(match response {
-            Some(response) => PollRead::Changed(settle_any(response, share)),
+            Some(response) => PollRead::Changed(attach_share_if_any(response, share)),
             None => PollRead::Unchanged { readers, expiry },
         })
     }

@@ -298,7 +298,7 @@ impl Service {
                 .within(room.as_ref())
                 .write(&layout, shard, Arc::clone(&writes))
                 .await;
-            let receipts = quotas::settle(room, written.map_err(ApiError::from))?;
+            let receipts = quotas::end_reservation(room, written.map_err(ApiError::from))?;
 
             // Only a faulty peer sends no receipt.
             let Receipt { context, etag } = receipts

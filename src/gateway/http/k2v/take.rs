@@ -12,7 +12,7 @@ use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_list, push_number, push_string};
 use crate::http::limits::{POLL_TIMEOUT_S_MAX, TAKE_BYTES_PER_ITEM};
-use crate::http::response_budget::settle_any;
+use crate::http::response_budget::attach_share_if_any;
 use actix_web::HttpResponse;
 use serde::Deserialize;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ impl RequestedTake {
                 Box::pin(transactor.run(&mut self.transaction(waiter.is_some()))).await?;
             let Some(waiting) = waiter.as_mut().filter(|_| items.is_empty()) else {
                 let response = json_ok(self.answer(&items));
-                return Ok(settle_any(response, share));
+                return Ok(attach_share_if_any(response, share));
             };
 
             drop(share);

@@ -15,7 +15,7 @@ use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_bool, push_list, push_number, push_string};
 use crate::http::preconditions::parse_condition;
-use crate::http::response_budget::settle_any;
+use crate::http::response_budget::attach_share_if_any;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,7 +69,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         let (results, share) =
             outcome.map_err(|error| with_failed_items(error, &transaction.partition, &tokens))?;
         let body = answer(&transaction, &results, shows_items, &tokens);
-        Ok(settle_any(json_ok(body), share))
+        Ok(attach_share_if_any(json_ok(body), share))
     };
     Ok(Outcome::Revised {
         grant,

@@ -57,7 +57,7 @@ impl Transactor {
             }
 
             let outcome = self.attempt(transaction).await;
-            match quotas::settle(room, outcome) {
+            match quotas::end_reservation(room, outcome) {
                 // With some room to spare, so that an item which keeps growing does not outrun the
                 // request.
                 Err(ApiError::Write(WriteError::AnswerTooLarge { bytes })) if bytes > reserved => {

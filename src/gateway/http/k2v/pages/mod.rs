@@ -7,7 +7,7 @@ use super::service::json_ok;
 use crate::budget::Share;
 use crate::budget::limits::{PAGE_BYTES_ESTIMATE, UNCOUNTED_BYTES_MAX};
 use crate::http::error::ApiError;
-use crate::http::response_budget::{ResponseBudget, settle};
+use crate::http::response_budget::{ResponseBudget, attach_share};
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, MessageBody};
 use bytes::Bytes;
@@ -99,9 +99,9 @@ pub(crate) fn json_response_from(
     memory: ResponseBudget,
 ) -> HttpResponse {
     match end {
-        PageEnd::Last => settle(json_ok(first), share),
+        PageEnd::Last => attach_share(json_ok(first), share),
         PageEnd::More => {
-            share.settle(first.len());
+            share.set_size(first.len());
             let state = State::Ready(first, pages);
             json_ok(PageBody {
                 state,
@@ -200,7 +200,7 @@ impl<P: Pages> MessageBody for PageBody<P> {
 async fn make<P: Pages>(mut pages: P, memory: ResponseBudget) -> Result<ReadyPage<P>, ApiError> {
     let mut page = Vec::with_capacity(4096);
     let (end, mut share) = next_page(&mut pages, &mut page, &memory).await?;
-    share.settle(page.len());
+    share.set_size(page.len());
     Ok(ReadyPage {
         page,
         end,

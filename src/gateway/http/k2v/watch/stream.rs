@@ -221,7 +221,7 @@ impl<R: Render> EventStream<R> {
                         self.failures = 0;
                     }
                     if !out.is_empty() {
-                        share.settle(out.len() + self.source.feed.pending_bytes());
+                        share.set_size(out.len() + self.source.feed.pending_bytes());
                         self.share = Some(share);
                         return Ok(());
                     }
