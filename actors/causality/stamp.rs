@@ -22,7 +22,8 @@ const RECEIVED: WriterId = WriterId(u64::from_be_bytes(*b"received"));
 
 const LOW_48_BITS: u64 = (1 << 48) - 1;
 
-/// The random name of one run of one store, up to a stop or a sleep. It is never used again.
+/// The random name of one store's changes from a start to a stop or a sleep. It is never used
+/// again.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Timeline(u64);
 

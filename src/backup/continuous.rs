@@ -4,7 +4,7 @@
 //! only waste work, because their runs are independent. When they see each other, the one with the
 //! higher id stops.
 
-use crate::capture::{BackupOptions, CreatedBackup, Run};
+use crate::capture::{BackupOptions, BackupRun, CreatedBackup};
 use crate::cluster::Cluster;
 use crate::cluster::node::BackupService;
 use crate::error::BackupError;
@@ -139,7 +139,7 @@ impl ContinuousBackup {
             log::info!("this node ships the continuous backup to {}", self.location);
             status.lock().shipper = Some(service.node);
             let shipper = Some(service.node);
-            let run = Run {
+            let run = BackupRun {
                 cluster: Cluster(service),
                 id,
                 leases,

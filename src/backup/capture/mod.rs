@@ -97,7 +97,7 @@ pub fn create<'a>(
         history::check(cluster, repository).await?;
 
         let leases = Leases::new(repository);
-        let run = Run {
+        let run = BackupRun {
             cluster,
             id,
             leases: &leases,
@@ -114,7 +114,7 @@ pub fn create<'a>(
 
 /// The settings of a run. Its repository was claimed for the cluster `id`.
 #[derive(Clone, Copy)]
-pub(crate) struct Run<'a> {
+pub(crate) struct BackupRun<'a> {
     pub(crate) cluster: Cluster<'a>,
     pub(crate) id: ClusterId,
     pub(crate) leases: &'a Leases<'a>,
@@ -127,7 +127,7 @@ pub(crate) struct Run<'a> {
 }
 
 struct RunState<'a> {
-    run: Run<'a>,
+    run: BackupRun<'a>,
     writer: ChangeWriter<'a>,
     buckets: BTreeMap<BucketId, BucketState>,
     /// The last manifest, and what it names.
@@ -169,7 +169,7 @@ struct ScanOrder {
     done: oneshot::Sender<Scan>,
 }
 
-impl<'a> Run<'a> {
+impl<'a> BackupRun<'a> {
     /// Takes backups until `on_backup` ends the run. It is not called for backups that omit a
     /// bucket.
     pub(crate) async fn capture(
@@ -297,7 +297,7 @@ impl<'a> Run<'a> {
         orders: Vec<ScanOrder>,
         permits: &[Semaphore; 2],
     ) -> Result<(), BackupError> {
-        let Run {
+        let BackupRun {
             cluster,
             leases,
             meter,
@@ -338,7 +338,7 @@ impl RunState<'_> {
     /// Stores the changes of all buckets, and completes a backup if one is due. Also returns the
     /// pause after it.
     async fn round(&mut self) -> Result<(Option<CreatedBackup>, Duration), BackupError> {
-        let Run {
+        let BackupRun {
             cluster,
             options,
             interval,
@@ -501,7 +501,7 @@ impl RunState<'_> {
         complete_until: BackupTime,
         began: Instant,
     ) -> Result<CreatedBackup, BackupError> {
-        let Run {
+        let BackupRun {
             cluster,
             leases,
             interval,
@@ -654,7 +654,7 @@ impl RunState<'_> {
         body: &mut ManifestBody,
         is_idle: bool,
     ) -> Result<(), BackupError> {
-        let Run {
+        let BackupRun {
             cluster, leases, ..
         } = self.run;
         if Instant::now() >= self.next_check {

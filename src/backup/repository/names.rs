@@ -10,9 +10,9 @@
 //! receipts/…                                            nothing: the manifest of the same name was written
 //! ```
 //!
-//! A *run* is one `backup create`, or one node's turn at a continuous backup. Chunks, changes and
-//! catalogs are encrypted. The other objects hold only ids, counts and times, so that `list`,
-//! `verify` and `prune` need no private key.
+//! A *backup run* is one `backup create`, or a continuous backup for as long as one node makes it.
+//! Chunks, changes and catalogs are encrypted. The other objects hold only ids, counts and times,
+//! so that `list`, `verify` and `prune` need no private key.
 //!
 //! No name is ever given to two different contents. So an authentic object cannot be replaced by an
 //! older one.

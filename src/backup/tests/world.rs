@@ -1,7 +1,7 @@
 //! A slow repository in memory, and the commands on it.
 
 use super::model::{Items, Model};
-use crate::capture::Run;
+use crate::capture::BackupRun;
 use crate::repository::lease::{Leases, Purpose};
 use crate::repository::storage::Storage;
 use crate::{
@@ -90,7 +90,7 @@ impl World {
         let leases = &Leases::new(&self.repository);
         self.repository.claim(cluster.id, false).await?;
         leases.take(Purpose::Ship(NODE)).await?;
-        let run = Run {
+        let run = BackupRun {
             cluster: Cluster(cluster),
             id: cluster.id,
             leases,
