@@ -9,6 +9,15 @@ export interface LocalItem extends Content {
   readonly isUnsent: boolean
 }
 
+/** What the sides of a conflict were derived from. It does not exist if both created the item. */
+export interface MergeBase extends Content {
+  /**
+   * Whether it is missing only because this device cannot know it: for siblings that were made
+   * elsewhere, and after the store has lost writes. The sides may then share earlier edits.
+   */
+  readonly isUnknown: boolean
+}
+
 /** What all tabs know of an error: the class's name, the server's code or '', and the message. */
 export interface SyncError {
   readonly name: string
@@ -67,8 +76,8 @@ export interface LocalCopyOptions {
   user: string
   /**
    * Decides an item that both this device and the store have changed since `base`, even to the same
-   * value. A side that is deleted does not exist. Nor does `base` for a new item, for siblings, and
-   * after the store has lost writes.
+   * value. A side that is deleted does not exist. Nor does `base` for a new item, or if
+   * `base.isUnknown`.
    *
    * It may be async. Local calls go on meanwhile, but this copy receives nothing. If the user edits
    * the item meanwhile, it is called again.
@@ -80,7 +89,7 @@ export interface LocalCopyOptions {
    * copy has caught up with the store. Give every page that edits the same `merge`. A page that
    * only reads needs none.
    */
-  merge?: (base: Content, local: Content, remote: Content) => Edit | Promise<Edit>
+  merge?: (base: MergeBase, local: Content, remote: Content) => Edit | Promise<Edit>
 }
 
 export interface ChangeEvent extends Event {

@@ -158,7 +158,7 @@ export class Intake {
     }
 
     const known = predecessor ? accountFor(predecessor, old, item, this.#disk.lastEditAtOpen) : old
-    const merge = (...sides) => merges.resultFor(old.key, sides)
+    const merge = (...sides) => merges.resultFor(known, sides)
     const record = known.received(item, this.#merge && merge)
     if (merges.missing.has(old.key)) return
 

@@ -40,6 +40,8 @@ export class Record {
   expectsMerge = false
   /** The remote item of such a conflict. The rest of the record is as if it had not arrived. */
   deferred = undefined
+  /** The base, local and remote version of a conflict that this device has left as two siblings. */
+  conflict = []
 
   /** The edit number at which the item became unsent. */
   since = 0
@@ -73,6 +75,10 @@ export class Record {
     return { values: this.base, expires: this.baseExpires, etag: this.etag, tokens: this.tokens }
   }
 
+  get hasLostBase() {
+    return this.forgotten.length > 0 && !this.base.length
+  }
+
   get isLarge() {
     return sizeOf(this.local) > LARGE_ITEM_BYTES
   }
@@ -96,6 +102,11 @@ export class Record {
   /** `local` without the values that have expired. */
   shown(now) {
     return this.local.filter((value) => !hasPassed(this.expiryOf(value), now))
+  }
+
+  /** Whether these values are the two siblings of `conflict`. */
+  knowsBaseOf(values) {
+    return values.length > 1 && same(values, union(...this.conflict.slice(1)))
   }
 
   mayLackEditsAfter(edit) {
@@ -166,6 +177,9 @@ export class Record {
       tokens,
       isInDoubt: record.isInDoubt,
       expectsMerge: record.expectsMerge,
+      conflict: record.knowsBaseOf(record.local) || record.knowsBaseOf(remote)
+        ? record.conflict
+        : [],
       edits: this.edits.slice(-1),
     })
   }
@@ -259,7 +273,14 @@ export class Record {
 
     const dropped = without(base, local)
     const added = without(local, base)
-    return this.with({ local: union(without(remote, dropped), added, own) })
+    const kept = union(without(remote, dropped), added, own)
+
+    // The store does not record what siblings were derived from, so only this device can tell a
+    // later `merge`.
+    const hasBase = base.length <= 1 && !this.hasLostBase
+    const keepsBoth = local.length === 1 && remote.length === 1 && kept.length === 2
+    const conflict = hasBase && keepsBoth ? [base, local, remote] : this.conflict
+    return this.with({ local: kept, conflict })
   }
 
   #baseExpiry(value) {

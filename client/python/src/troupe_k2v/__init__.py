@@ -4,6 +4,7 @@ from ._arguments import DELETE, NEVER, Delete
 from ._asyncio import AsyncBucket, AsyncJob, AsyncLease, AsyncLock, AsyncPartition, AsyncQueue, AsyncRateLimit
 from ._blocking import Bucket, Job, Lease, Lock, Partition, Queue, RateLimit
 from ._copy.local_copy import LocalCopy, LocalItem
+from ._copy.receiver import MergeBase
 from ._copy.status import SyncError, SyncProgress, SyncStatus
 from ._errors import (
     Conflict,
@@ -69,6 +70,7 @@ __all__ = [
     "Lock",
     "LockLost",
     "LockTimeout",
+    "MergeBase",
     "Op",
     "OutcomeUnknown",
     "Partition",

@@ -22,7 +22,9 @@ async function merge(base, local, remote) {
   await new Promise((resolve) => setTimeout(resolve, mergeSeconds * 1000))
 
   if (local.sortKey === 'unmergeable') throw new Error('this merge fails')
-  if (local.sortKey === 'count') return local.json(0) + remote.json(0) - base.json(0)
+  const isExact = local.sortKey.startsWith('exact')
+  if (isExact && base.isUnknown) return 'no base'
+  if (local.sortKey === 'count' || isExact) return local.json(0) + remote.json(0) - base.json(0)
   const [old, ours, others] = [base, local, remote].map(wordsOf)
   const stays = (word) => !old.includes(word) || (ours.includes(word) && others.includes(word))
   return [...new Set([...ours, ...others])].filter(stays).sort().join(' ') || DELETE

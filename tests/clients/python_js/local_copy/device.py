@@ -45,7 +45,9 @@ class Application:
 
         if local.sort_key == "unmergeable":
             raise ValueError("this merge fails")
-        if local.sort_key == "count":
+        if local.sort_key.startswith("exact") and base.is_unknown:
+            return "no base"
+        if local.sort_key == "count" or local.sort_key.startswith("exact"):
             return local.json(0) + remote.json(0) - base.json(0)
         old, ours, others = map(words_of, (base, local, remote))
         return " ".join(sorted((ours & others) | (ours | others) - old)) or DELETE

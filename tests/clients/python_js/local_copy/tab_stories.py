@@ -81,6 +81,35 @@ def a_merge_that_a_later_release_adds_gets_the_old_siblings_once(user: User, kin
 
 
 @for_each_kind
+def old_siblings_are_merged_with_their_base_or_known_to_have_none(user: User, kind) -> None:
+    user.partition.set_many({"count": "100", "exact": "100"})
+    device = kind(merge=None)
+    device.sync()
+    device.link.set_up(False)
+    device.call("set", {"count": "101", "exact": "101", "exact, new": "1"})
+    user.partition.set_many({"count": "110", "exact": "110", "exact, new": "10"})
+    device.link.set_up(True)
+    assert device.sync() == {"count": ["101", "110"], "exact": ["101", "110"], "exact, new": ["1", "10"]}
+
+    reopen(device, merge="words")
+    assert device.sync() == user.items() == {"count": ["111"], "exact": ["111"], "exact, new": ["11"]}
+
+    user.partition.insert("exact", "120")
+    assert device.sync()["exact"] == ["no base"]
+
+
+@for_each_kind
+def a_merge_is_told_that_the_store_has_lost_its_base(user: User, kind) -> None:
+    user.partition.set("exact", "100")
+    user.store.take_images()
+    device = kind()
+    user.partition.set("exact", "110")
+    device.sync()
+    user.store.roll_back()
+    assert device.sync() == user.items() == {"exact": ["no base"]}
+
+
+@for_each_kind
 def a_tab_with_a_merge_leads_whether_it_was_opened_first_or_last(user: User, kind) -> None:
     user.partition.set("count", "100")
     device = kind(merge=None)

@@ -71,8 +71,9 @@ class LocalCopy:
         Give each user a separate file: its unsent edits are sent with the credentials of any process that opens it.
 
         `merge(base, local, remote)` decides an item that both sides have changed, even to the same value. A deleted
-        side does not exist. Nor does `base` for a new item, for siblings, and after the store has lost writes. If it
-        raises, that is logged and both values stay, as they do without a `merge`. Then a value wins over a deletion.
+        side does not exist. Nor does `base` for a new item, or if `base.is_unknown`: for siblings that were made
+        elsewhere, and after the store has lost writes. If `merge` raises, that is logged and both values stay, as they
+        do without a `merge`. Then a value wins over a deletion.
         If the item is edited while `merge` runs, it is called again. Siblings that the copy already holds are merged
         when it has caught up. Give every process that edits the same `merge`. One that only reads needs none.
 

@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from contextlib import aclosing, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import groupby
 from typing import TypeAlias
@@ -23,7 +23,16 @@ from .session import Session
 from .status import SyncProgress
 from .step import KeyRange, Step
 
-Merge: TypeAlias = Callable[[Content, Content, Content], Value | Delete]
+
+@dataclass(frozen=True)
+class MergeBase(Content):
+    """What both sides of a conflict were derived from. It does not exist if both have created the item."""
+
+    is_unknown: bool
+    """Whether it is missing only because this device cannot know it. The sides may then share earlier edits."""
+
+
+Merge: TypeAlias = Callable[[MergeBase, Content, Content], Value | Delete]
 
 Inbox: TypeAlias = asyncio.Queue[Change | Exception]
 
@@ -302,9 +311,10 @@ class Receiver:
             record = predecessor.account_for(record, item, self._disk.last_edit_at_open)
         return record.received(item, partial(self._call_merge, record.key) if self._merge else None)
 
-    def _call_merge(self, key: str, *sides: Values) -> Values:
+    def _call_merge(self, key: str, base: Values | None, *sides: Values) -> Values:
         assert self._merge
-        return values_of(self._merge(*(wire.content(self._partition.key, {"sk": key, "v": side}) for side in sides)))
+        old, ours, others = (wire.content(self._partition.key, {"sk": key, "v": side}) for side in (base or [], *sides))
+        return values_of(self._merge(MergeBase(**vars(old), is_unknown=base is None), ours, others))
 
     def _store(self, step: Step, merged: list[tuple[Record, Record]]) -> list[str]:
         """Returns the keys whose records have changed since they were merged."""

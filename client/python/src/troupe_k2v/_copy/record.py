@@ -18,7 +18,8 @@ ABSENT = "absent"
 Values: TypeAlias = list[str]
 """An item's values, sorted and in base64: none if it is deleted, and several in a conflict."""
 
-MergeValues: TypeAlias = Callable[[Values, Values, Values], Values]
+MergeValues: TypeAlias = Callable[[Values | None, Values, Values], Values]
+"""Gets the base, or `None` if that is unknown, and the local and the remote version."""
 
 
 class Edit(NamedTuple):
@@ -94,6 +95,8 @@ class Record:
     """Whether a process with a `merge` has made the unsent edit. No other process decides its conflict."""
     deferred: RemoteItem | None = None
     """The store's side of such a conflict. The rest of the record is as if it had not arrived."""
+    conflict: list[Values] = field(default_factory=list)
+    """The base, local and remote version of a conflict that this device has left as two siblings."""
 
     since: int = 0
     """The edit number at which the item became unsent."""
@@ -195,6 +198,7 @@ class Record:
             tokens=item.tokens,
             is_in_doubt=record.is_in_doubt,
             expects_merge=record.expects_merge,
+            conflict=record.conflict if record._conflict_siblings() in (record.local, remote) else [],
             edits=self.edits[-1:],
         )
 
@@ -232,6 +236,9 @@ class Record:
             edits=self.edits[-1:],
         )
 
+    def _has_lost_base(self) -> bool:
+        return bool(self.forgotten) and not self.base
+
     def _has_only_siblings(self) -> bool:
         """Whether it shows several values of the store, and no edit."""
         return len(self.base) > 1 and not self.is_unsent
@@ -266,14 +273,41 @@ class Record:
 
         if merge:
             try:
-                local = merged(self.base, self.local, remote, merge)
+                local = self._merged(remote, merge)
                 return replace(self, local=local, own=local if self.own else [], expects_merge=True)
             except Exception:
                 LOG.exception("`merge` has failed, so both values stay")
 
         dropped = without(self.base, self.local)
         added = without(self.local, self.base)
-        return replace(self, local=sorted({*without(remote, dropped), *added, *self.own}))
+        local = sorted({*without(remote, dropped), *added, *self.own})
+
+        # The store does not record what siblings were derived from, so only this device can tell a later `merge`.
+        has_base = len(self.base) <= 1 and not self._has_lost_base()
+        keeps_both = len(self.local) == len(remote) == 1 and len(local) == 2
+        conflict = [self.base, self.local, remote] if has_base and keeps_both else self.conflict
+        return replace(self, local=local, conflict=conflict)
+
+    def _merged(self, remote: Values, merge: MergeValues) -> Values:
+        old, ours, others = (self._folded(values, merge) for values in (self.base, self.local, remote))
+        if ours == old:
+            return others
+        if others == old or not (ours or others):
+            return ours
+        # Also if they are equal: two devices that each add 1 have made two edits.
+        return merge(None if self._has_lost_base() else old, ours, others)
+
+    def _folded(self, siblings: Values, merge: MergeValues) -> Values:
+        if self.conflict and siblings == self._conflict_siblings():
+            return merge(*self.conflict)
+
+        result = siblings[:1]
+        for value in siblings[1:]:
+            result = merge(None, result, [value])
+        return result
+
+    def _conflict_siblings(self) -> Values:
+        return sorted(value for side in self.conflict[1:] for value in side)
 
     def _base_expiry(self, value: str) -> float | None:
         return self.base_expires[self.base.index(value)] if value in self.base else None
@@ -283,23 +317,6 @@ class Record:
         if self.edits and self.edits[-1].instance != edit.instance:
             earlier.append(self.edits[-1]._replace(values=self.local))
         return [*earlier[: limits.COPY_ITEM_EDITS_MAX - 1], edit]
-
-
-def merged(base: Values, local: Values, remote: Values, merge: MergeValues) -> Values:
-    old, ours, others = (folded(values, merge) for values in (base, local, remote))
-    if ours == old:
-        return others
-    if others == old or not (ours or others):
-        return ours
-    # Also if they are equal: two devices that each add 1 have made two edits.
-    return merge(old, ours, others)
-
-
-def folded(siblings: Values, merge: MergeValues) -> Values:
-    result = siblings[:1]
-    for value in siblings[1:]:
-        result = merge([], result, [value])
-    return result
 
 
 def latest(expiries: Iterable[float | None]) -> float | None:
