@@ -31,12 +31,12 @@ export const SINGLE_WRITE = 'single write'
 
 /**
  * The refusals that the cluster records for a request id. They hold for every copy of the request.
+ * `EntityTooLarge` may also come from a rate or a node's own limit, which the first has not met.
  */
 export const RECORDED_REFUSALS = [
   'PreconditionFailed',
   'QuotaExceeded',
   'TooManyConcurrentValues',
-  'EntityTooLarge',
 ]
 
 /** The code of an answer that is not a node's, but that of a proxy or a captive portal. */

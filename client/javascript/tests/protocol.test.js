@@ -285,7 +285,7 @@ test('only a recorded refusal settles a request that may have been applied', asy
       [400, 'RequestIdTooNew', 'OutcomeUnknown'],
       [507, 'InsufficientStorage', 'OutcomeUnknown'],
       [413, undefined, 'OutcomeUnknown'],
-      [413, 'EntityTooLarge', 'InvalidRequest'],
+      [413, 'EntityTooLarge', 'OutcomeUnknown'],
       [403, 'QuotaExceeded', 'Denied'],
       [412, 'PreconditionFailed', 'PreconditionFailed'],
     ]

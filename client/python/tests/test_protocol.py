@@ -143,6 +143,13 @@ class Protocol(unittest.TestCase):
                 self.assertRaises(error, kv["p"].incr, "n")
             self.assertEqual((node.call_count, len({call.args for call in node.call_args_list})), (2, ids))
 
+    def test_a_body_that_is_too_large_for_a_repetition_leaves_the_outcome_unknown(self) -> None:
+        too_large = [b'HTTP/1.1 413 No\r\n\r\n{"code": "EntityTooLarge", "message": ""}']
+        node = mock.Mock(side_effect=[too_large, [b""], too_large])
+        with k2v.Bucket("b", f"http://{self.serve(node)}", KEY) as kv:
+            self.assertRaises(k2v.InvalidRequest, kv["p"].incr, "n")
+            self.assertRaises(k2v.OutcomeUnknown, kv["p"].incr, "n")
+
     def test_a_waiting_lock_outlasts_a_restart_of_the_only_node(self) -> None:
         failed = b'{"code": "", "message": "", "failed": [{"pk": "p", "sk": "a", "ct": "t", "etag": "e"}]}'
         claimed = b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}'

@@ -556,8 +556,11 @@ def parsing(call: Call, headers: Mapping[str, str]) -> Iterator[None]:
 
 
 def _is_recorded(error: K2VError) -> bool:
-    """Whether the cluster keeps this refusal under the request's id, so that it holds for every copy."""
-    return error.code in ("PreconditionFailed", "EntityTooLarge", "QuotaExceeded", "TooManyConcurrentValues")
+    """Whether the cluster keeps this refusal under the request's id, so that it holds for every copy.
+
+    `EntityTooLarge` may also come from a rate or a node's own limit, which the first copy has not met.
+    """
+    return error.code in ("PreconditionFailed", "QuotaExceeded", "TooManyConcurrentValues")
 
 
 def _segment(text: str) -> str:

@@ -117,13 +117,9 @@ impl Copies {
         self.count += 1;
         self.may_be_applied |= error.leaves_outcome_open();
         match error.remote().map(|remote| remote.code.as_str()) {
-            // The refusals that the cluster records.
-            Some(
-                "PreconditionFailed"
-                | "QuotaExceeded"
-                | "TooManyConcurrentValues"
-                | "EntityTooLarge",
-            ) => {
+            // The refusals that the cluster records. `EntityTooLarge` may also come from a rate or
+            // a node's own limit, which the first copy has not met.
+            Some("PreconditionFailed" | "QuotaExceeded" | "TooManyConcurrentValues") => {
                 return Next::Fail;
             }
             Some("RequestIdTooNew" | "RequestIdExpired")
@@ -253,7 +249,6 @@ mod tests {
             (412, "PreconditionFailed"),
             (403, "QuotaExceeded"),
             (409, "TooManyConcurrentValues"),
-            (413, "EntityTooLarge"),
         ] {
             assert_eq!(after(&[LOST, recorded], 60), Next::Fail, "{recorded:?}");
         }
@@ -262,6 +257,7 @@ mod tests {
             (429, "SlowDown"),
             (507, "InsufficientStorage"),
             (413, ""),
+            (413, "EntityTooLarge"),
             (404, "NoSuchBucket"),
         ] {
             assert_eq!(
