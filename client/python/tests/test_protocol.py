@@ -26,6 +26,7 @@ from urllib.parse import parse_qsl
 import troupe_k2v as k2v
 from troupe_k2v._http import Response
 from troupe_k2v._signing import Signer
+from troupe_k2v.adapters._deadline import with_deadline
 
 VECTORS = Path(__file__).parents[3] / "tests/vectors/sigv4"
 
@@ -293,6 +294,18 @@ class Protocol(unittest.TestCase):
             self.assertEqual(await asyncio.gather(items.take(), items.take(), items.take()), [[], [], []])
 
         asyncio.run(concurrent_calls_share_one())
+
+    def test_the_calls_of_an_adapter_wait_for_credentials_that_another_call_fetches(self) -> None:
+        async def issue() -> k2v.Credentials:
+            await asyncio.sleep(0.1)
+            return KEY
+
+        async def take_twice() -> None:
+            bucket = k2v.AsyncBucket("b", f"http://{self.serve(lambda _: [OK, EMPTY_TAKE])}", issue)
+            items = with_deadline(bucket, 60)["p"]
+            self.assertEqual(await asyncio.gather(items.take(), items.take()), [[], []])
+
+        asyncio.run(take_twice())
 
     def test_a_dead_address_costs_one_short_turn(self) -> None:
         port = int(self.serve(lambda _: [OK, EMPTY_TAKE]).partition(":")[2])

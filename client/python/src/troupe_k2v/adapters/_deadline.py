@@ -40,15 +40,18 @@ class _BoundedCaller:
 
         def allows(effect: Effect) -> bool:
             nonlocal was_sent, sent_since_pause, cause
-            # A call pauses when it has tried every node.
-            if isinstance(effect, Pause):
+            if isinstance(effect, Send) and not effect.is_handshake:
+                was_sent = sent_since_pause = True
+            if not isinstance(effect, Pause):
+                return True
+
+            # A pause with a cause follows a failure at every node. Others wait for credentials or for a rate.
+            if effect.cause:
                 cause = effect.cause
-                if not sent_since_pause or time.monotonic() + effect.seconds > ends_at:
+                if not sent_since_pause:
                     return False
                 sent_since_pause = False
-            elif isinstance(effect, Send) and not effect.is_handshake:
-                was_sent = sent_since_pause = True
-            return True
+            return time.monotonic() + effect.seconds <= ends_at
 
         def overdue(why: str) -> Exception:
             if not was_sent:
