@@ -508,3 +508,12 @@ test('a call that has waited in line for its deadline during an outage is not se
     assert.match(reason.message, /^nothing was sent: no node has answered/)
   }, { endpoints: 'http://one', deadlineSeconds: 1 })
 })
+
+test('the limit of open files is named', async () => {
+  const cause = Object.assign(new Error('connect EMFILE'), { code: 'EMFILE', syscall: 'connect' })
+  const refuse = () => Promise.reject(new TypeError('fetch failed', { cause }))
+  await answeredBy(refuse, async (bucket) => {
+    const expected = { name: 'Unavailable', message: /nothing was sent.*ulimit -n/ }
+    await assert.rejects(bucket.partition('p').set('k', 'v'), expected)
+  })
+})

@@ -1,6 +1,7 @@
 """What needs no cluster: the signatures of AWS's test suite, and answers that a sound node does not give."""
 
 import asyncio
+import errno
 import hashlib
 import itertools
 import json
@@ -306,6 +307,11 @@ class Protocol(unittest.TestCase):
             self.assertEqual(await asyncio.gather(items.take(), items.take()), [[], []])
 
         asyncio.run(take_twice())
+
+    def test_the_limit_of_open_files_is_named(self) -> None:
+        items = self.answered_by(lambda _: [OK, EMPTY_TAKE])
+        with mock.patch.object(socket.socket, "connect", side_effect=OSError(errno.EMFILE, "")):
+            self.assertRaisesRegex(k2v.Unavailable, "nothing was sent.*ulimit -n", items.incr, "n")
 
     def test_a_dead_address_costs_one_short_turn(self) -> None:
         port = int(self.serve(lambda _: [OK, EMPTY_TAKE]).partition(":")[2])
