@@ -19,7 +19,7 @@ use tokio::sync::{oneshot, watch};
 use troupe_base::change_signal::{ChangeListener, ChangeSignal};
 use troupe_base::clock::LeaseClock;
 use troupe_base::format::FormatVersion;
-use troupe_base::ids::{ClusterId, NodeId};
+use troupe_base::ids::{BucketId, ClusterId, NodeId};
 use troupe_base::limits::{
     CONTROL_EXCHANGE_MS, CONTROL_INBOX_MAX, CONTROL_TICK_MS, CONTROL_WAKING_MS,
 };
@@ -130,6 +130,7 @@ impl Control {
             serves_when_cut_off: false,
             foreign: BTreeSet::new(),
             is_recovering_promises: false,
+            closed_buckets: BTreeSet::new(),
         };
         let shared = Arc::new(PublishedState {
             snapshot: ArcSwap::from_pointee(ControlSnapshot::empty(&token_key)),
@@ -180,6 +181,17 @@ impl Control {
     /// [`Trusted`](super::Trusted).
     pub fn trusts(&self, node: NodeId) -> bool {
         self.shared.snapshot.load().trusted.contains(node)
+    }
+
+    /// Whether the bucket exists, and this node has not heard that its deletion has begun.
+    pub fn is_open(&self, bucket: BucketId) -> bool {
+        // The status is read first, because a closing leaves it only after the snapshot has it.
+        if self.shared.status.load().closed_buckets.contains(&bucket) {
+            return false;
+        }
+        let snapshot = self.shared.snapshot.load();
+        let bucket = snapshot.bucket(bucket);
+        bucket.is_some_and(|bucket| bucket.closed.is_none())
     }
 
     /// Whether this node has a link with `peer`.

@@ -59,8 +59,8 @@ impl Confirmations {
         let mut actions = send_decree(&decree, number, peers.linked().iter());
 
         if let Some(pending) = pending {
-            // A node that lacks the closing of a bucket may write to it while the caller checks
-            // that it is empty. So that change waits for as long as any may take.
+            // A node that has not received the closing of a bucket may acknowledge a write after
+            // the caller has found it empty. So that change is resent for as long as any may take.
             let straggler_ticks = match pending.command().change() {
                 Command::CloseBucket { .. } => u32::MAX,
                 _ => STRAGGLER_TICKS_MAX,

@@ -681,6 +681,7 @@ impl ControlCore {
                 }
             }
             ControlMessage::Decided { change, decree } => {
+                self.status.record_decree(&decree);
                 let sender = change.map(|change| (from, change));
                 self.queue.push_for_peer(Job::ApplyDecree {
                     decree: Box::new(decree),

@@ -1,13 +1,16 @@
 //! Whether a node may serve requests, and the problems that it sees with its peers.
 
+use super::decree::Decree;
 use super::durable::DurableState;
+use super::entities::Closing;
 use super::exchange::BUCKETS;
 use super::limits::START_WITHOUT_PEERS_MS;
 use super::message::BucketsAsOf;
 use super::peers::KnownPeers;
+use super::state::ControlState;
 use crate::layout::Consistency;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::ids::NodeId;
+use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::CUT_OFF_AFTER_MS;
 
 /// Whether a node serves requests.
@@ -45,6 +48,8 @@ pub struct ControlStatus {
     /// Whether the node lost its promises, and votes on no decree until it has recovered them from
     /// the other voters.
     pub is_recovering_promises: bool,
+    /// The buckets that are closed by a decree which this node has received, but not stored.
+    pub closed_buckets: BTreeSet<BucketId>,
 }
 
 /// Collects the observations that a [`ControlStatus`] is computed from, and tracks when it must be
@@ -64,6 +69,8 @@ pub(super) struct StatusTracker {
     /// The same for single hash buckets.
     buckets_agreed_ms: BTreeMap<NodeId, BTreeMap<u8, u64>>,
     foreign: BTreeSet<NodeId>,
+    /// For each bucket, the last unstored decree about its deletion, and whether that closes it.
+    closings: BTreeMap<BucketId, (u64, bool)>,
     reported: Option<ControlStatus>,
     /// Whether an input of the status changed since the last update.
     is_stale: bool,
@@ -146,6 +153,15 @@ impl StatusTracker {
         self.is_stale |= self.foreign.remove(&peer);
     }
 
+    /// Records a chosen decree on its arrival, because a full or slow disk may not store it before
+    /// a bucket that it closes is deleted.
+    pub(super) fn record_decree(&mut self, decree: &Decree) {
+        for (bucket, closing) in ControlState::from_peer(&decree.rows).closing {
+            let last = self.closings.entry(bucket).or_default();
+            *last = (decree.number, *closing.get() != Closing::Open).max(*last);
+        }
+    }
+
     /// Records that the layout or this node's own state changed.
     pub(super) fn mark_stale(&mut self) {
         self.is_stale = true;
@@ -159,10 +175,15 @@ impl StatusTracker {
         is_recovering_promises: bool,
         uptime_ms: u64,
     ) -> Option<ControlStatus> {
+        self.is_stale |= !self.closings.is_empty();
         if !self.is_stale && self.reported.is_some() {
             return None;
         }
         self.is_stale = false;
+
+        self.closings
+            .retain(|_, (number, _)| *number > durable.decided());
+        let closed = self.closings.iter().filter(|(_, (_, closes))| *closes);
 
         let readiness = self.readiness(durable, peers);
         let serves_when_cut_off =
@@ -173,6 +194,7 @@ impl StatusTracker {
             serves_when_cut_off,
             foreign,
             is_recovering_promises,
+            closed_buckets: closed.map(|(bucket, _)| *bucket).collect(),
         };
 
         let has_changed = self.reported.as_ref() != Some(&status);

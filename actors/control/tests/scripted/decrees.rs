@@ -1,6 +1,7 @@
 //! Proposing, voting on, applying and confirming decrees.
 
 use super::*;
+use crate::entities::Closing;
 use crate::limits::STRAGGLER_TICKS_MAX;
 use troupe_base::limits::{CONTROL_INBOX_MAX, DECREE_FINISHED_AFTER_MS, DECREE_STAGGER_MS};
 
@@ -44,6 +45,32 @@ fn a_silent_node_delays_a_change_and_does_not_fail_it() {
         up_to_ms: 1,
     });
     assert_eq!(ticks_to_answer(&mut voter), Some(STRAGGLER_TICKS_MAX));
+}
+
+/// Regression: a full node acknowledged writes to a bucket that the others had found empty.
+#[test]
+fn a_bucket_is_closed_as_soon_as_the_decree_arrives_although_the_disk_does_not_take_it() {
+    let bucket_is = |number, closing| {
+        let state = ControlState {
+            closing: [(BUCKET, latest(number, closing))].into(),
+            ..ControlState::default()
+        };
+        decided(number, &state)
+    };
+    let is_closed = |voter: &Voter| {
+        let status = voter.status.as_ref().unwrap();
+        status.closed_buckets.contains(&BUCKET)
+    };
+
+    let mut voter = Voter::new();
+    voter.hold_disk();
+    assert!(is_closed(voter.receive(1, bucket_is(2, Closing::Closed))));
+    assert!(!is_closed(voter.receive(1, bucket_is(3, Closing::Open))));
+
+    let resent = bucket_is(2, Closing::Closed);
+    assert!(!is_closed(voter.receive(1, resent)));
+    assert!(is_closed(voter.receive(1, bucket_is(4, Closing::Closed))));
+    assert!(!is_closed(voter.release_disk()), "the snapshot has it");
 }
 
 #[test]

@@ -32,12 +32,7 @@ pub fn check_layout(control: &ControlSnapshot) -> Result<(), ApiError> {
 /// Must follow every write. DeleteBucket closes the bucket and then searches for items, so it finds
 /// the write only if the bucket is still open.
 pub fn check_still_open(control: &Control, bucket: BucketId) -> Result<(), ApiError> {
-    let is_open = control.with_snapshot(|control| {
-        control
-            .bucket(bucket)
-            .is_some_and(|bucket| bucket.closed.is_none())
-    });
-    if is_open {
+    if control.is_open(bucket) {
         Ok(())
     } else {
         Err(ApiError::BucketClosedMeanwhile)
