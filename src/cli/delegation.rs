@@ -143,16 +143,16 @@ pub(super) async fn revoke(client: &Client, args: ScopeArgs) -> Result<Report, C
 
 /// The cluster does not know which credentials exist, so it cannot refuse a mistyped prefix.
 fn revoked_text(key: &str, prefix: Option<&str>) -> String {
+    const NEW_ONES: &str = "New ones will work: at once, unless a clock was just set back.";
     let Some(prefix) = prefix else {
         return format!(
-            "Only the temporary credentials without a prefix are revoked. New ones will work.\n\
+            "Only the temporary credentials without a prefix are revoked.\n{NEW_ONES}\n\
              Users with a prefix keep their access. To lock out everybody, disable the key with \
              `troupe key set {key} --expires-in 1s`, and give the backend a new one."
         );
     };
-    let mut text = format!(
-        "The temporary credentials for exactly {prefix:?} are revoked. New ones will work."
-    );
+    let mut text =
+        format!("The temporary credentials for exactly {prefix:?} are revoked.\n{NEW_ONES}");
     if prefix.ends_with(char::is_alphanumeric) {
         text += "\nThis prefix does not end with a separator. Credentials for a longer one stay valid: \
                  `troupe top` shows the prefixes in use.";

@@ -15,7 +15,7 @@ use troupe_base::clock::wall_now;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::NodeId;
 use troupe_base::job::Progress;
-use troupe_base::limits::{ISSUED_AHEAD_MS_MAX, SHARD_COUNT};
+use troupe_base::limits::{CLOCK_OFF_MS, ISSUED_AHEAD_MS_MAX, SHARD_COUNT};
 use troupe_base::machine;
 use troupe_config::{Bytes, duration};
 use troupe_control::{Control, ControlSnapshot, Readiness};
@@ -792,14 +792,19 @@ fn revocations(control: &ControlSnapshot, clock: &ClusterClock) -> JobReport {
     let keys = control.keys().into_iter();
     let up_to_ms = keys.filter_map(|key| control.all_revoked_up_to_ms(key, now));
     let ahead_ms = up_to_ms.max().unwrap_or(0).saturating_sub(now.0);
-    if ahead_ms > ISSUED_AHEAD_MS_MAX {
-        report
-            .findings
-            .push(FindingKind::RevokedAhead.found(format!(
+    if ahead_ms > CLOCK_OFF_MS {
+        // A correction lifts only the revocations that are further ahead than an issuer may be.
+        let next_step = if ahead_ms > ISSUED_AHEAD_MS_MAX {
+            "set the clock, or if it is right, run `troupe repair trust-clock`"
+        } else {
+            "this ends by itself"
+        };
+        let text = format!(
             "new temporary credentials are refused for {}, because their revocation is dated in \
-             the future: set the clock, or if it is right, run `troupe repair trust-clock`",
+             the future: {next_step}",
             duration(ahead_ms / 1000)
-        )));
+        );
+        report.findings.push(FindingKind::RevokedAhead.found(text));
     }
     report
 }

@@ -667,6 +667,7 @@ fn a_move_just_after_a_clock_was_set_back_revives_no_credentials() {
     };
     read(issued).expect(403);
     read(now_ms() + 4 * 60_000).expect(404);
+    wait_for_text("revoked_ahead", || new.try_command(0, &["alarms"]).text());
 }
 
 #[test]

@@ -122,6 +122,7 @@ fn critical_finding(node: &Node, engine: &Engine) -> Option<&'static str> {
     let is_served = |shard| shards.may_read(shard) || !snapshot.layout.is_holder(id, shard);
 
     let time = shards.time().now();
+    // A nearer revocation ends by itself, and is the price of a sign-out after a step back.
     let is_revoked_ahead = time.current().is_ok_and(|now| {
         let keys = snapshot.keys().into_iter();
         keys.filter_map(|key| snapshot.all_revoked_up_to_ms(key, now))
