@@ -49,7 +49,8 @@ pub enum BackupError {
     )]
     NoRepository(String),
     #[error(
-        "the backups in {0} have vanished: mount its disk again, or begin anew in another place. \
+        "the backups in {0} have vanished: mount its disk again, and restart a container that \
+         still sees the empty folder (compose: rolling-up.sh). Or begin anew in another place. \
          `troupe backup create --new-repository {0}` begins anew in this one"
     )]
     Vanished(String),

@@ -78,6 +78,7 @@ fn a_repository_that_cannot_be_used_is_an_alarm_and_a_new_cluster_leaves_old_bac
     fs::rename(&repository.location, &unmounted).unwrap();
     cluster.start_node(0);
     wait_for_text("have vanished", || alarms(&cluster));
+    wait_for_text("restart a container", || alarms(&cluster));
     repository.refuses(&cluster.members[0].cli, "create", "have vanished");
     cluster.stop(0);
     assert!(!Path::new(&repository.location).exists());
