@@ -584,6 +584,21 @@ fn a_refusal_is_answered_at_once_unless_it_rests_on_a_value_that_a_majority_may_
 }
 
 #[test]
+fn a_value_that_the_leaders_clock_covers_stays_deleted_although_a_peer_holds_it() {
+    // The leader has collected the tombstone, and node 2 has missed the deletion.
+    let mut leader = Leader::new(plan(3));
+    let RegisterReply::Promised(mut own) = leader.promise_of(1, true) else {
+        panic!("it is a promise")
+    };
+    own.clock = existing().token_context();
+    leader.reply(1, RegisterReply::Promised(own));
+    leader.item = existing();
+    leader.promise(2);
+
+    assert_eq!(leader.finished(), "applied");
+}
+
+#[test]
 fn a_new_leader_proposes_before_its_first_answer_unless_it_is_the_only_replica() {
     let mut leader = Leader {
         item: existing(),
