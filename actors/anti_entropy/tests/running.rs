@@ -6,7 +6,7 @@ use crate::{AntiEntropy, CompareNow, PeerProgress, Rate};
 use actix::prelude::{Arbiter, ArbiterHandle, System};
 use rand::SeedableRng;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 use troupe_base::clock::{simulate_clocks, wall_now};
 use troupe_base::cluster_time::ClusterClock;
@@ -14,7 +14,8 @@ use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, Shard
 use troupe_base::limits::{ANTI_ENTROPY_INTERVAL_MS, SHARD_COUNT};
 use troupe_causality::{Context, Value};
 use troupe_control::layout::{
-    Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole, ZoneRedundancy,
+    Layout, LayoutParameters, LayoutVersion, NodeProgress, NodeRole, ShardSet, StagedRole,
+    ZoneRedundancy,
 };
 use troupe_shard::{ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, WritePlan};
 use troupe_store::committer::CommitterHandle;
@@ -39,6 +40,8 @@ struct RunningNode {
     shards: Shards,
     store: Arc<MemoryStore>,
     entropy: AntiEntropy,
+    /// The shards that it has last reported as synced.
+    synced: Arc<Mutex<ShardSet>>,
 }
 
 /// The layout that all nodes share.
@@ -101,6 +104,8 @@ fn start_with_shards_on(
     let holds = Arc::new(move |shard| holders.read().unwrap().is_holder(id(node), shard));
     let layout = Arc::clone(layout);
     let layout = Arc::new(move || layout.read().unwrap().clone());
+    let synced = Arc::new(Mutex::default());
+    let reported = Arc::clone(&synced);
     let parts = AntiEntropyParts {
         node: id(node),
         boot: node as u64,
@@ -108,7 +113,7 @@ fn start_with_shards_on(
         peers,
         layout,
         voided_by: Arc::new(BTreeSet::new),
-        on_synced: Arc::new(|_, _| ()),
+        on_synced: Arc::new(move |_, shards| *reported.lock().unwrap() = shards),
     };
     let (entropy, service) = AntiEntropy::start(parts, &here).unwrap();
     let services = Services::default()
@@ -122,6 +127,7 @@ fn start_with_shards_on(
         shards,
         store,
         entropy,
+        synced,
     }
 }
 
@@ -366,6 +372,39 @@ fn a_node_that_was_away_receives_what_it_missed_once() {
             bytes <= missed_bytes * 13 / 10,
             "all nodes sent {bytes} bytes for {missed_bytes}"
         );
+    });
+}
+
+#[test]
+fn a_replica_that_will_be_read_alone_is_synced_only_once_it_has_what_it_missed() {
+    with_paused_time(async {
+        let network = MemoryNetwork::new();
+        let three = Arc::new(version(&[0, 1, 2], &LayoutVersion::empty()));
+        let two = Arc::new(version(&[0, 1], &three));
+        let layout: Shared = Arc::new(RwLock::new(Layout::new(Arc::clone(&three))));
+        let nodes: Vec<RunningNode> = (0..NODES)
+            .map(|node| start(&network, node, &layout))
+            .collect();
+        network.sever(id(0), id(1));
+        network.sever(id(0), id(2));
+        until_layout_is_seen(&nodes).await;
+        let shard = write(0).partition.shard();
+        let plan = WritePlan::new(layout.read().unwrap().clone());
+        let written = nodes[1].shards.write(shard, Arc::new(vec![write(0)]), plan);
+        written.await.unwrap();
+
+        let mut acked = NodeProgress::default();
+        acked.tracker.acked = two.number;
+        let progress = (0..NODES).map(|node| (id(node), acked.clone())).collect();
+        *layout.write().unwrap() = Layout::of([three, two], progress, 0);
+        let is_synced = |node: usize| nodes[node].synced.lock().unwrap().contains(shard);
+        tokio::time::sleep(INTERVAL).await;
+        assert!(!is_synced(0), "it has compared with no replica");
+
+        network.reconnect(id(0), id(1));
+        network.reconnect(id(0), id(2));
+        until("the shard is not synced", || is_synced(0)).await;
+        assert!(holds(&nodes[0], &write(0)));
     });
 }
 
