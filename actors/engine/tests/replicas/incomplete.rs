@@ -1,18 +1,23 @@
 //! What a replica may not do before it is complete.
 
+use crate::conditional::{Leading, write_if};
+use crate::transactions::Transacting;
+use futures_util::future::join;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_causality::{Context, SeenMarker};
 use troupe_control::layout::{Layout, LayoutParameters, ShardSet, StagedRole};
-use troupe_integrity::adoption;
+use troupe_integrity::{adoption, data_loss};
+use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_quorum::ReadError;
-use troupe_shard::Transition;
+use troupe_shard::{Condition, Transition};
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{
     Cluster, layout_of_copies, partition, until, with_cluster, with_paused_time,
 };
+use troupe_transport::Environment;
 
 #[test]
 fn a_replica_that_lost_a_write_confirms_no_read_of_one_that_missed_it() {
@@ -64,5 +69,44 @@ fn a_new_replica_waits_for_the_history_of_a_silent_source() {
         cluster.reconnect(0);
         sleep(Duration::from_secs(1)).await;
         assert!(adoption::after_sync(router, 2, &ShardSet::ALL).await);
+    });
+}
+
+#[test]
+fn a_vote_does_not_count_if_its_replica_loses_data_while_it_is_on_its_way() {
+    with_cluster(async |cluster| {
+        let [leader, peer, third] = cluster.leaders()[..] else {
+            panic!("three replicas")
+        };
+        cluster.sever(third);
+        cluster.spread(Duration::from_millis(50));
+        cluster.network.measure_delays();
+        let create = |key| cluster.decide(leader, vec![write_if(key, Condition::Absent, "new")]);
+        create("first").await.expect("a majority is up");
+
+        // The peer accepts the offer after 50 ms, and the leader has its vote after 100.
+        let lose = async {
+            sleep(Duration::from_millis(75)).await;
+            let shard = partition("pk").shard();
+            let peer = &cluster.nodes[peer];
+            assert!(peer.shards.register(shard).open.is_some());
+            let lost = peer.shards.transition(shard, Transition::DataLost);
+            lost.await.expect("the shard runs");
+            let reported = cluster.nodes[leader].shards.peer_lost_data(shard, peer.id);
+            reported.await.expect("the shard runs");
+        };
+        let (answer, ()) = join(create("second"), lose).await;
+        assert!(answer.is_err(), "only the leader is sure to have accepted");
+    });
+}
+
+#[test]
+fn a_disk_that_no_peer_has_verified_answers_no_read_in_the_consistent_mode() {
+    with_cluster(async |cluster| {
+        let node = &cluster.nodes[0];
+        let store = Environment { id: 1, sequence: 1 };
+        let unverified = OpenedIncarnation::in_memory(store, 2, 1).handle();
+        let may_read = data_loss::may_read(node.id, node.control.clone(), unverified);
+        assert!(!may_read(partition("pk").shard()));
     });
 }

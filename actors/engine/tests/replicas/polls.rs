@@ -1,15 +1,20 @@
 use crate::queues::simulate;
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 use troupe_base::ids::{ItemKey, NodeId, SortKey};
 use troupe_base::limits::{RESUBSCRIBE_PAUSE_MS, SUBSCRIBE_TIMEOUT_MS};
+use troupe_base::process::{self, ProcessState};
 use troupe_causality::{Context, SeenMarker};
+use troupe_control::Command;
+use troupe_control::layout::StagedRole;
+use troupe_polls::poll::core::Event;
 use troupe_polls::range_poll::{RangeChange, RangeChanges};
 use troupe_quorum::subscription::{QuorumSubscription, WakeReason};
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, PATIENCE, partition, texts, with_cluster};
+use troupe_test_engines::{Cluster, PATIENCE, partition, texts, with_cluster, with_paused_time};
 
 fn item(sort_key: &str) -> Watched {
     Watched::Item(ItemKey {
@@ -71,6 +76,32 @@ fn a_poller_is_woken_when_a_replica_is_lost() {
             tokio::time::timeout(PATIENCE, watch.wait()).await,
             Ok(WakeReason::Signalled)
         );
+    });
+}
+
+#[test]
+fn a_poller_begins_again_when_its_shard_moves_although_no_link_is_lost() {
+    with_paused_time(async {
+        let watched = item("key");
+        process::simulate(Rc::new(ProcessState::using([watched.shard()].into())));
+        let cluster = Cluster::start_with_anti_entropy(1, 2, |network, id| network.node(id)).await;
+        let [old, new] = [0, 1].map(|at| &cluster.nodes[at]);
+        let changes = old.control.layout_changes();
+        let subscribed = old.replicas.subscribe_at_read_set(changes, &watched).await;
+        let mut subscription = subscribed.expect("the replica is up");
+
+        // The replica and the gateway exchange their roles.
+        let role = |id| StagedRole::Assign(cluster.layout.version().roles[&id].clone());
+        let stage = Command::StageLayout {
+            roles: [(old.id, role(new.id)), (new.id, role(old.id))].into(),
+            parameters: None,
+        };
+        for command in [stage, Command::ApplyLayout { version: 2 }] {
+            old.control.change(command).await.expect("it is valid");
+        }
+
+        let event = tokio::time::timeout(PATIENCE, subscription.next_event(&watched, &[])).await;
+        assert_eq!(event, Ok(Event::Lost));
     });
 }
 
