@@ -19,7 +19,7 @@ use tokio::sync::{oneshot, watch};
 use troupe_base::change_signal::{ChangeListener, ChangeSignal};
 use troupe_base::clock::LeaseClock;
 use troupe_base::format::FormatVersion;
-use troupe_base::ids::{BucketId, ClusterId, NodeId};
+use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::{
     CONTROL_EXCHANGE_MS, CONTROL_INBOX_MAX, CONTROL_TICK_MS, CONTROL_WAKING_MS,
 };
@@ -61,7 +61,7 @@ struct ControlActor {
     /// The next tick, if it was put off because the core was quiet.
     quiet_tick: Option<SpawnHandle>,
     peers: Peers,
-    on_cluster: OnCluster,
+    on_snapshot: OnSnapshot,
     layouts: PublishedLayouts,
 }
 
@@ -94,9 +94,8 @@ impl PublishedState {
     }
 }
 
-/// A callback that receives the id and the active format version of the cluster, before each
-/// snapshot that has them.
-pub type OnCluster = Box<dyn Fn(ClusterId, FormatVersion) + Send>;
+/// A callback that receives each snapshot before any request can use it.
+pub type OnSnapshot = Box<dyn Fn(&ControlSnapshot) + Send>;
 
 /// The control plane of a running node. Cheap to clone.
 #[derive(Clone)]
@@ -112,7 +111,7 @@ impl Control {
         rows: &[Row],
         committer: CommitterHandle,
         peers: Peers,
-        on_cluster: OnCluster,
+        on_snapshot: OnSnapshot,
         options: ControlOptions,
     ) -> Result<Control, StartError> {
         let ControlOptions {
@@ -156,7 +155,7 @@ impl Control {
             next_request: 0,
             quiet_tick: None,
             peers,
-            on_cluster,
+            on_snapshot,
             layouts: PublishedLayouts::default(),
         };
 
@@ -446,9 +445,7 @@ impl ControlActor {
 
     fn publish(&mut self, snapshot: Arc<ControlSnapshot>) {
         let is_new = self.layouts.publish(&snapshot.layout);
-        if let Some(cluster) = snapshot.cluster {
-            (self.on_cluster)(cluster, snapshot.format.active);
-        }
+        (self.on_snapshot)(&snapshot);
         self.shared.snapshot.store(snapshot);
         if is_new {
             self.shared.layout_changed.notify();

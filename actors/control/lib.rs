@@ -52,7 +52,7 @@ mod upgrade;
 mod voter;
 mod work;
 
-pub use actor::{Control, ControlOptions, OnCluster, PublishedLayouts, StartError};
+pub use actor::{Control, ControlOptions, OnSnapshot, PublishedLayouts, StartError};
 pub use clock_corrections::{ClockCorrections, RevocationDate};
 pub use command::{Command, ControlError, ImportChange};
 pub use core::ControlCore;

@@ -23,11 +23,12 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use troupe_anti_entropy::{AntiEntropy, AntiEntropyParts, AntiEntropyService};
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::NodeId;
+use troupe_base::format::FormatVersion;
+use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::job::Progress;
 use troupe_causality::Timeline;
 use troupe_control::layout::{CurrentLayout, Incarnation, LayoutParameters};
-use troupe_control::{Control, ControlOptions, OnCluster, StartError};
+use troupe_control::{Control, ControlOptions, OnSnapshot, StartError};
 use troupe_garbage_collection::expiries::{self, ExpiryProgress};
 use troupe_garbage_collection::tombstones::{self, CollectionProgress, CollectorParts};
 use troupe_integrity::data_loss::{self, DataLossStatus};
@@ -108,6 +109,10 @@ pub struct EngineSettings {
     pub background_thread: ArbiterHandle,
 }
 
+/// A callback that receives the id and the active format version of the cluster, before each
+/// snapshot of the control plane that has them.
+pub type OnCluster = Box<dyn Fn(ClusterId, FormatVersion) + Send>;
+
 /// The engine cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
@@ -141,7 +146,9 @@ impl Engine {
             .store
             .timelines()
             .begin(Timeline::new(rng.next_u64()));
-        let control = start_control(node, &stores, &peers, on_cluster, &settings, &mut rng).await?;
+        let on_snapshot = follow_snapshots(node, clock.clone(), on_cluster);
+        let control =
+            start_control(node, &stores, &peers, on_snapshot, &settings, &mut rng).await?;
 
         let EngineStores {
             store,
@@ -194,9 +201,8 @@ impl Engine {
         let data_loss_task = actix_rt::spawn(forwarding).abort_handle();
 
         // Background work.
-        let layout = current_layout(&control);
         let thread = &settings.background_thread;
-        let expirer = expiries::start(node, shards.clone(), Arc::clone(&layout), thread);
+        let expirer = expiries::start(shards.clone(), thread);
         let (entropy, entropy_service) = start_entropy(
             replicas.clone(),
             control.clone(),
@@ -210,7 +216,7 @@ impl Engine {
             CollectorParts {
                 node,
                 shards: shards.clone(),
-                layout,
+                layout: current_layout(&control),
                 delay,
             },
             thread,
@@ -285,11 +291,25 @@ impl Engine {
     }
 }
 
+/// Tells the clock and the transport what they need to know of each snapshot.
+fn follow_snapshots(node: NodeId, clock: ClusterClock, on_cluster: OnCluster) -> OnSnapshot {
+    Box::new(move |snapshot| {
+        // A node with a new disk serves as soon as it has the layout. If the other storage nodes'
+        // clocks counted only later, it would date values by its own until then.
+        let storage_nodes = snapshot.layout.version().storage_nodes();
+        clock.set_peers(storage_nodes.into_iter().filter(|peer| *peer != node));
+
+        if let Some(cluster) = snapshot.cluster {
+            on_cluster(cluster, snapshot.format.active);
+        }
+    })
+}
+
 async fn start_control(
     node: NodeId,
     stores: &EngineStores,
     peers: &Peers,
-    on_cluster: OnCluster,
+    on_snapshot: OnSnapshot,
     settings: &EngineSettings,
     rng: &mut StdRng,
 ) -> Result<Control, EngineError> {
@@ -309,7 +329,7 @@ async fn start_control(
         &rows,
         committer.clone(),
         Arc::clone(peers),
-        on_cluster,
+        on_snapshot,
         options,
     )
     .await?)

@@ -348,7 +348,7 @@ mod tests {
             rows,
             CommitterHandle::new(committer.recipient()),
             NoPeers::peers(),
-            Box::new(|_, _| ()),
+            Box::new(|_| ()),
             options,
         )
         .await

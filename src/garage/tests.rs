@@ -56,7 +56,7 @@ async fn troupe() -> Control {
         &[],
         CommitterHandle::new(committer.recipient()),
         NoPeers::peers(),
-        Box::new(|_, _| ()),
+        Box::new(|_| ()),
         options,
     )
     .await

@@ -41,7 +41,7 @@ async fn start(
             &rows,
             CommitterHandle::new(committer.recipient()),
             NoPeers::peers(),
-            Box::new(|_, _| ()),
+            Box::new(|_| ()),
             options(1),
         )
         .await,
@@ -172,7 +172,7 @@ async fn nothing_is_published_before_the_committer_has_stored_it() {
             &[],
             committer,
             NoPeers::peers(),
-            Box::new(|_, _| ()),
+            Box::new(|_| ()),
             options(1),
         )
         .await

@@ -14,14 +14,12 @@ use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::cluster_time::ClusterTime;
-use troupe_base::ids::NodeId;
 use troupe_base::job;
 use troupe_base::job::Progress;
 use troupe_base::limits::{
     CLOCK_JUMP_MS_MIN, EXPIRY_IDLE_INTERVAL_MS, EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR,
     EXPIRY_RETRY_MS,
 };
-use troupe_control::layout::CurrentLayout;
 use troupe_shard::Shards;
 use troupe_store::{Snapshot, Store, StoreError, StoreSnapshot};
 
@@ -40,28 +38,13 @@ pub struct ExpiryProgress {
     pub is_held_back: bool,
 }
 
-/// Starts the deletion on `arbiter`, which it blocks with store reads. The clocks of the layout's
-/// storage nodes count towards the cluster's time when this returns.
-pub fn start(
-    node: NodeId,
-    shards: Shards,
-    layout: CurrentLayout,
-    arbiter: &ArbiterHandle,
-) -> Progress<ExpiryProgress> {
+/// Starts the deletion and the ticks of the cluster's clock on `arbiter`, which it blocks with
+/// store reads.
+pub fn start(shards: Shards, arbiter: &ArbiterHandle) -> Progress<ExpiryProgress> {
     let time = shards.time().clone();
-    let follow_clocks = move || {
-        time.set_peers(
-            layout()
-                .version()
-                .storage_nodes()
-                .into_iter()
-                .filter(|peer| *peer != node),
-        );
-        time.tick();
-    };
-    follow_clocks();
+    time.tick();
     arbiter.spawn(job::every(Duration::from_secs(1), async move || {
-        follow_clocks();
+        time.tick();
     }));
 
     let progress = Progress::default();

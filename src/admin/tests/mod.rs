@@ -371,7 +371,7 @@ impl Api {
             rows,
             CommitterHandle::new(committer.recipient()),
             NoPeers::peers(),
-            Box::new(|_, _| ()),
+            Box::new(|_| ()),
             options,
         )
         .await

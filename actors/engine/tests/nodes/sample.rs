@@ -33,6 +33,8 @@ const SAMPLE: &[&str] = &[
     "--scenario Takeovers --search 3",
     "--scenario Clocks --search 4",
     "--scenario Rollbacks --search 6",
+    // A node with a new disk and a wrong clock. It comes last, so that the others keep their seeds.
+    "--scenario Clocks --nodes 3 --only ClockJump,LostDisk --pace busy --search 3",
 ];
 
 #[test]

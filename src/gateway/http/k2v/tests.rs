@@ -298,15 +298,9 @@ async fn provisioned_control(committer: CommitterHandle) -> Control {
         has_peers: false,
         node_key: [1; 32],
     };
-    let control = Control::start(
-        &[],
-        committer,
-        NoPeers::peers(),
-        Box::new(|_, _| ()),
-        options,
-    )
-    .await
-    .unwrap();
+    let control = Control::start(&[], committer, NoPeers::peers(), Box::new(|_| ()), options)
+        .await
+        .unwrap();
     let role = NodeRole {
         zone: "here".to_owned(),
         capacity_bytes: Some(1_000_000),
