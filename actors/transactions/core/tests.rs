@@ -495,6 +495,37 @@ fn no_offer_is_made_without_a_kept_ballot_or_if_it_needs_more_than_one_other_rep
 }
 
 #[test]
+fn a_leader_that_is_incomplete_or_reaches_no_peer_makes_no_offer() {
+    let term = {
+        let mut earlier = Leader::proposing();
+        earlier.finished();
+        earlier.decision.term()
+    };
+    for (is_complete, peers, effects) in [
+        (false, plan(3).peers, "prepare 2, prepare 3"),
+        (true, Vec::new(), "NoCoordinator"),
+    ] {
+        let plan = DecisionPlan {
+            may_offer: true,
+            peers,
+            ..plan(3)
+        };
+        let mut leader = Leader::of(Decision::start(term, plan, create()));
+        assert_eq!(leader.reply(1, leader.promise_of(1, is_complete)), effects);
+    }
+}
+
+#[test]
+fn a_full_disk_is_not_sent_an_offer_again_that_another_replica_may_have() {
+    let mut leader = Leader::offering();
+    assert_eq!(leader.fail(2, UNKNOWN), "offer 3");
+    assert_eq!(
+        leader.fail(3, WriteError::InsufficientStorage(None)),
+        "prepare 1"
+    );
+}
+
+#[test]
 fn a_sole_replica_finishes_a_proposal_at_once_and_no_peer_can() {
     let mut leader = Leader::new(plan(1));
     assert_eq!(

@@ -187,6 +187,16 @@ fn waiting_requests_count_against_the_free_space_and_a_full_store_can_be_emptied
 }
 
 #[test]
+fn a_full_store_gives_requests_that_add_values_only_the_smallest_pool() {
+    let budget = OutcomeBudget::default();
+    let lease = take(TakeKind::Lease { lease_ms: 1 });
+    let reservations = (0..100).map_while(|_| budget.reserve(None, &lease, None, 0, 0));
+    let held: Vec<_> = reservations.collect();
+    let before_last: u64 = held.iter().skip(1).map(|room| room.bytes).sum();
+    assert!(before_last < OUTCOME_BYTES_MIN, "{before_last}");
+}
+
+#[test]
 fn outcomes_leave_half_of_the_free_space_however_often_the_node_restarts() {
     let space = 8000 * MIB;
     let lease = take(TakeKind::Lease { lease_ms: 1 });

@@ -109,8 +109,10 @@ fn a_relay_is_sought_for_a_better_leader_only_and_restores_its_rank() {
     let mut seen = seen_by(1, [Down, Steady, Healed], [WELL; 3]);
     assert!(matches!(seen.in_need_of_relay()[..], [only] if only.node == node(0)));
     assert_eq!(seen.leader_role(false), LeaderRole::First);
+    assert!(!seen.contenders[0].is_behind_relay());
 
     seen.contenders[0].relay = Some(node(2));
+    assert!(seen.contenders[0].is_behind_relay());
     assert_eq!(seen.leader_role(false), LeaderRole::Substitute);
 }
 

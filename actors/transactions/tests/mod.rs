@@ -1,4 +1,7 @@
-//! A leader whose disk stalls while it pauses.
+//! A leader whose disk stalls while it pauses, and the times with which it evaluates.
+
+mod group;
+mod operations;
 
 use crate::apply::{Applier, ItemsByKey};
 use crate::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm};
