@@ -114,3 +114,78 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
         Some(unlisted)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_causality::{Context, Dot, Value};
+    use troupe_store::{Epoch, Position, Write};
+    use troupe_test_kit::model::{Model, commit, key, partition};
+    use troupe_test_kit::store::memory_store;
+
+    fn head(keys: &[&str], omitted: u64) -> RangeHead {
+        RangeHead {
+            partition: partition("p").hash,
+            range: KeyRange::all(),
+            keys: keys.iter().map(|key| SortKey::new(key).unwrap()).collect(),
+            omitted,
+        }
+    }
+
+    #[test]
+    fn a_replica_names_the_values_that_a_head_lacks_unless_their_plain_tombstones_differ() {
+        let mut model = Model::default();
+        let mut decided = Item::empty();
+        let dot = Dot {
+            writer: WriterId::REGISTER,
+            time: 1,
+        };
+        decided.write(dot, &Context::empty(), Value::Tombstone);
+        let taken = SortKey::new("taken").unwrap();
+        let store = memory_store(Epoch(1));
+        commit(
+            &store,
+            &[
+                model.put("p", "a", Some(b"v")),
+                model.put("p", "b", None),
+                model.put("p", "c", Some(b"v")),
+                Write::put_item(partition("p"), taken, Position(9), &Item::empty(), &decided),
+            ],
+        );
+
+        let snapshot = store.snapshot().unwrap();
+        let unlisted = |head| HeadScan::new(&snapshot).unlisted(&[head]);
+        let plain = model.item("p", "b").state_hash();
+        assert_eq!(unlisted(head(&["a"], plain)), Some(vec![key("p", "c")]));
+        assert_eq!(unlisted(head(&["a", "c"], 0)), None);
+    }
+
+    #[test]
+    fn the_ranges_of_a_scan_share_its_limit_and_one_that_is_cut_short_confirms_nothing() {
+        let store = memory_store(Epoch(1));
+        let mut model = Model::default();
+        commit(&store, &[model.put("p", "a", Some(b"v"))]);
+
+        let snapshot = store.snapshot().unwrap();
+        let unlisted = |count| HeadScan::new(&snapshot).unlisted(&vec![head(&["a"], 0); count]);
+        let most = HEAD_SCAN_COST_MAX / (ITEM_COST + model.item("p", "a").encoded_bytes()) + 1;
+        assert_eq!(unlisted(most), Some(Vec::new()));
+        assert_eq!(unlisted(most + 1), None);
+    }
+
+    #[test]
+    fn a_head_lies_in_its_shard_and_has_bounds_no_longer_than_keys() {
+        let own = partition("p").shard();
+        let is_of = |shard, low, high| {
+            let mut head = head(&[], 0);
+            head.range.low = Bound::Included(vec![0; low]);
+            head.range.high = Bound::Excluded(vec![1; high]);
+            head.is_of(shard)
+        };
+        let most = SORT_KEY_BYTES_MAX;
+        assert!(is_of(own, most, most));
+        assert!(!is_of(own, most + 1, most));
+        assert!(!is_of(own, most, most + 1));
+        assert!(!is_of(partition("q").shard(), most, most));
+    }
+}

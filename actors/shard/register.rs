@@ -247,6 +247,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
+    use troupe_store::outcomes::TransactionId;
 
     /// An id names one proposal, so the proposal follows from it.
     fn register((promised, round, time, is_open): (u64, u64, u64, bool)) -> Register {
@@ -314,6 +315,37 @@ mod tests {
                 .followed_by(id(2 + other, 21 + 2 * other));
         }
         assert_eq!(lineage.verdict(id(1, 11), 10), None);
+    }
+
+    /// A register whose open proposal has so many items and outcomes.
+    fn register_of(items: usize, outcomes: usize) -> Register {
+        let mut register = register((1, 1, 1, true));
+        let states = Arc::make_mut(&mut register.open.as_mut().unwrap().states);
+        let id = TransactionId {
+            time_ms: 1,
+            hash: [1; 16],
+        };
+        states.items = vec![states.items[0].clone(); items];
+        states.outcomes.recorded = vec![(id, vec![7].into()); outcomes];
+        register
+    }
+
+    #[test]
+    fn the_outcomes_of_a_proposal_are_counted_and_stored() {
+        let register = register_of(1, 1);
+        assert!(register.bytes() > register_of(1, 0).bytes());
+        assert_eq!(Register::decode(&register.encode()), Some(register));
+    }
+
+    #[test]
+    fn a_proposal_may_move_as_many_jobs_as_a_group_has_items_and_only_in_its_shard() {
+        const MAX: usize = CONDITIONAL_ITEMS_MAX;
+        let own = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()).shard();
+        let other = ShardIndex::all().find(|shard| *shard != own).unwrap();
+        assert!(register_of(2 * MAX, MAX).is_of(own));
+        assert!(!register_of(2 * MAX + 1, 0).is_of(own));
+        assert!(!register_of(1, MAX + 1).is_of(own));
+        assert!(!register_of(1, 0).is_of(other));
     }
 
     proptest! {

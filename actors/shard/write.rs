@@ -251,3 +251,57 @@ pub fn quota_charge(
         growth
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_base::ids::WriterId;
+    use troupe_test_kit::model::partition;
+
+    /// An item with one value and, beside it, so many tombstones.
+    fn value_beside(tombstones: usize) -> Item<'static> {
+        let values = std::iter::once(Value::Bytes(b"value"[..].into()));
+        let values = values.chain(std::iter::repeat_n(Value::Tombstone, tombstones));
+        let mut item = Item::empty();
+        for (time, value) in (1..).zip(values) {
+            let writer = WriterId(1);
+            item.write(Dot { writer, time }, &Context::empty(), value);
+        }
+        item
+    }
+
+    fn charge(only_deletes: bool, old: &Item<'_>, new: &Item<'_>) -> Growth {
+        let sort_key = SortKey::new("k").unwrap();
+        quota_charge(&partition("p"), &sort_key, only_deletes, old, new)
+    }
+
+    #[test]
+    fn each_condition_holds_for_the_items_that_it_names() {
+        let tag = value_beside(0).etag();
+        let holds = |condition: Condition| [ETag::ABSENT, tag].map(|etag| condition.holds(etag));
+        assert_eq!(holds(Condition::Absent), [true, false]);
+        assert_eq!(holds(Condition::Exists), [false, true]);
+        assert_eq!(holds(Condition::Matches(tag)), [false, true]);
+    }
+
+    #[test]
+    fn a_deletion_with_a_stale_token_is_free_only_for_the_first_few_siblings() {
+        let last = |only_deletes, siblings: usize| {
+            let [old, new] = [siblings - 2, siblings - 1].map(value_beside);
+            charge(only_deletes, &old, &new)
+        };
+        assert_eq!(last(true, QUOTA_FREE_SIBLINGS_MAX), Growth::default());
+        assert!(last(true, QUOTA_FREE_SIBLINGS_MAX + 1).bytes > 0);
+
+        let of_write = last(false, QUOTA_FREE_SIBLINGS_MAX);
+        assert!(of_write.items == 0 && of_write.bytes > 0, "{of_write:?}");
+    }
+
+    #[test]
+    fn a_new_item_needs_room_for_its_value_and_for_its_tombstone() {
+        assert_eq!(
+            charge(false, &Item::empty(), &value_beside(0)),
+            Growth::of_new_item(&partition("p"), "k".len(), "value".len(), false)
+        );
+    }
+}

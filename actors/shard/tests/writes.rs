@@ -332,3 +332,31 @@ fn a_write_to_a_broken_disk_has_the_io_error_among_its_sources() {
         .collect();
     assert_eq!(kinds, [std::io::ErrorKind::BrokenPipe]);
 }
+
+#[test]
+fn a_replica_that_has_missed_what_a_token_covers_leaves_the_refusal_to_another() {
+    let dot = |writer, time| Dot {
+        writer: WriterId(writer),
+        time,
+    };
+    let mut crowded = Item::empty();
+    for time in 1..=3 {
+        crowded.write(
+            dot(9, time),
+            &Context::empty(),
+            Value::Bytes(b"v"[..].into()),
+        );
+    }
+    let refusal = |seen| {
+        let writes = [item_write("k", &Context::of(seen), b"new")];
+        let staged = shard().stage(NOW, &writes, sole_plan(), &mut |_| {
+            Ok(Some(crowded.clone()))
+        });
+        staged.unwrap_err()
+    };
+    assert_eq!(
+        refusal(dot(9, 1)),
+        WriteError::TooManyConcurrentValues { max: 2 }
+    );
+    assert_eq!(refusal(dot(8, 1)), WriteError::NoCoordinator);
+}
