@@ -118,6 +118,9 @@ pub fn merge_entries(histories: Vec<Vec<HistoryEntry>>) -> Vec<HistoryEntry> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use troupe_base::clock::WallMs;
+    use troupe_base::ids::NodeId;
+    use troupe_causality::{Frontier, NodeTag};
 
     fn change(timeline: u64, commit_number: u64) -> StoreChange {
         let timeline = Timeline::new(timeline);
@@ -171,5 +174,24 @@ mod tests {
         let others = ShardSet::ALL.without(&shards(&[3]));
         assert_eq!(history.shards_owned_at(10), others);
         assert_eq!(history.shards_owned_at(11), ShardSet::ALL);
+    }
+
+    #[test]
+    fn a_rollback_is_known_only_if_all_timelines_of_its_stamp_are() {
+        let stamp = |timelines: &[u64]| {
+            let named = |timeline: &u64| (NodeTag::of(NodeId([1; 32])), change(*timeline, 1));
+            HistoryStamp {
+                read: Frontier {
+                    changes: timelines.iter().map(named).collect(),
+                    needed: 1,
+                },
+                idle_since: None,
+                issued: WallMs(0),
+            }
+        };
+        let mut known = KnownRollbacks::default();
+        known.add(&stamp(&[7, 8]));
+        assert!(known.has(&stamp(&[8])));
+        assert!(!known.has(&stamp(&[8, 9])));
     }
 }

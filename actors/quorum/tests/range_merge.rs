@@ -1,6 +1,9 @@
 use super::model::{Replica, joined, live, replicas};
-use crate::page::merge::{MergedPage, differences, merge_differences, merge_fetched, order};
+use crate::page::merge::{
+    HashPage, MergedPage, differences, merge_differences, merge_fetched, order,
+};
 use proptest::prelude::*;
+use troupe_base::ids::SortKey;
 use troupe_causality::{Dot, Item, Value};
 
 /// A page of the replicas together: states of the first, hashes of the others, states of what
@@ -106,7 +109,9 @@ fn pages_without_tombstones(
         let fetched = replicas.iter().zip(rows_max.iter().rev());
         let fetched =
             fetched.map(|(replica, rows_max)| replica.page(&is_asked, is_descending, *rows_max));
-        let page = merge_fetched(states, &differences, fetched.collect(), is_descending).page;
+        let merged = merge_fetched(states, &differences, fetched.collect(), is_descending);
+        assert_eq!(merged.clock, replicas[0].clock, "a repair fills with it");
+        let page = merged.page;
         let values = page.items.iter().filter(|(_, item)| !item.is_tombstone());
         shown.extend(values.map(|(key, item)| (key.to_string(), live(item))));
         let Some(upto) = page.upto else { return shown };
@@ -212,4 +217,30 @@ fn an_omitted_tombstone_is_fetched_although_its_replicas_clock_does_not_cover_th
     writer.clock = Default::default();
     let replicas = [writer, stale];
     assert_eq!(pages_without_tombstones(&replicas, false, &[9, 9]), []);
+}
+
+#[test]
+fn a_page_of_hashes_says_nothing_about_the_keys_beyond_its_end() {
+    let page = HashPage {
+        rows: vec![("b".to_owned(), 7)],
+        upto: Some("b".to_owned()),
+    };
+    let keys = ["a", "b", "c"].map(|key| SortKey::new(key).unwrap());
+    assert_eq!(page.hashes_of(&keys), [0, 7]);
+}
+
+#[test]
+fn only_the_key_that_differs_is_fetched_and_a_row_without_siblings_is_not_listed() {
+    let [stale, writer, _] = deleted().try_into().unwrap();
+    let mut emptied = Item::empty();
+    emptied.fill(&writer.clock);
+    let mut both = [stale, Replica::default()];
+    for replica in &mut both {
+        replica.items.insert("b".into(), emptied.clone());
+    }
+
+    let (fetched, merged) = page(&both, &|_| true, false, &[9, 9]);
+    let listed: Vec<_> = merged.page.items.iter().map(|(key, _)| key).collect();
+    assert_eq!(fetched, 1);
+    assert_eq!(listed, ["a"]);
 }
