@@ -1,12 +1,46 @@
 //! Partition audits that read a few rows in each step.
 
-use super::{AuditStep, PartitionAudit};
+use super::{AuditReport, AuditStep, ITEM_BYTES_MIN, PartitionAudit};
+use std::ops::Bound::Unbounded;
+use troupe_base::ids::SortKey;
 use troupe_store::Epoch;
+use troupe_store::partition::PartitionState;
+use troupe_store::rows::{Keyspace, RowChange, RowView};
+use troupe_store::tree::Tree;
 use troupe_test_kit::model::{Model, commit, partition};
 use troupe_test_kit::store::{MemoryStore, memory_store};
 
 fn step(store: &MemoryStore, audit: &mut PartitionAudit, bytes_max: usize) -> AuditStep {
     audit.step(&store.snapshot().unwrap(), bytes_max).unwrap()
+}
+
+fn report(store: &MemoryStore) -> AuditReport {
+    let mut audit = PartitionAudit::new(partition("p").hash);
+    assert!(step(store, &mut audit, usize::MAX).is_done);
+    audit.finish().unwrap()
+}
+
+/// A store with the items "a" and "b". The disk has changed the row of "b", or lost it.
+fn store_after(fault: fn(&[u8]) -> Option<&[u8]>) -> (MemoryStore, Model) {
+    let store = memory_store(Epoch(1));
+    let mut model = Model::default();
+    commit(
+        &store,
+        &["a", "b"].map(|name| model.put("p", name, Some(b"1"))),
+    );
+    store.checkpoint().unwrap();
+
+    let view = store.tree().view().unwrap();
+    let keyspace = Keyspace::Items;
+    let mut rows = view.range(keyspace, (Unbounded, Unbounded), true).unwrap();
+    let (key, row) = rows.next().unwrap().unwrap();
+    let change = RowChange {
+        keyspace,
+        key,
+        value: fault(row),
+    };
+    store.tree().apply(&mut std::iter::once(change)).unwrap();
+    (store, model)
 }
 
 #[test]
@@ -20,7 +54,8 @@ fn an_audit_in_small_steps_matches_the_stored_state() {
     );
     let mut audit = PartitionAudit::new(partition("p").hash);
     let mut steps = 1;
-    while !step(&store, &mut audit, 1).is_done {
+    // Each item fills a step exactly.
+    while !step(&store, &mut audit, ITEM_BYTES_MIN).is_done {
         steps += 1;
     }
     assert_eq!(steps, names.len() + 1);
@@ -48,4 +83,45 @@ fn a_write_between_two_steps_is_noticed() {
     let mut gone = PartitionAudit::new(partition("nobody wrote to this").hash);
     assert!(step(&store, &mut gone, 1).is_done);
     assert_eq!(gone.finish(), None);
+}
+
+#[test]
+fn a_lost_row_is_noticed_also_beside_a_replaced_one_and_the_counters_are_corrected() {
+    let (store, _) = store_after(|_| None);
+    let found = report(&store);
+    for replaced in [Vec::new(), vec![SortKey::new("a").unwrap()]] {
+        assert_eq!(
+            found.lacks_rows(&store.snapshot().unwrap(), &replaced),
+            Ok(true)
+        );
+    }
+
+    commit(&store, &[found.correction().unwrap()]);
+    assert_eq!(report(&store).stored.state, found.counted);
+}
+
+#[test]
+fn a_damaged_row_is_named_and_keeps_the_counters_as_they_are() {
+    let (store, _) = store_after(|row| row.get(1..));
+    let found = report(&store);
+    assert_eq!(found.damaged, [SortKey::new("b").unwrap()]);
+    assert!(found.correction().is_none());
+}
+
+#[test]
+fn neither_a_replaced_row_nor_a_wrong_digest_is_a_loss() {
+    let (store, model) = store_after(|row| row.get(..));
+    let snapshot = store.snapshot().unwrap();
+
+    let mut twice = report(&store);
+    let again = PartitionState::of(partition("p").hash, "b", &model.item("p", "b"));
+    twice.stored.state = twice.counted.and(again);
+    assert_eq!(
+        twice.lacks_rows(&snapshot, &[SortKey::new("b").unwrap()]),
+        Ok(false)
+    );
+
+    let mut wrong = report(&store);
+    wrong.stored.state.digest ^= 1;
+    assert_eq!(wrong.lacks_rows(&snapshot, &[]), Ok(false));
 }
