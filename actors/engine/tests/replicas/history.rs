@@ -5,15 +5,18 @@ use crate::watches::subscriber::list_feed;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::ids::NodeId;
+use troupe_base::limits::ANTI_ENTROPY_INTERVAL_MS;
 use troupe_base::mutation::Mutation;
-use troupe_causality::{Context, Value};
+use troupe_causality::{Context, StoreChange, Timeline, Value};
 use troupe_control::layout::ShardSet;
 use troupe_control::{Command, KeyId, Limits, SecretKey};
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent};
 use troupe_quorum::history::vouched_shards;
 use troupe_quorum::message::{HistoryPurpose, HistoryQuery};
 use troupe_shard::ShardLimits;
-use troupe_test_engines::{BUCKET, Cluster, partition, with_cluster};
+use troupe_store::timelines::StoreProgress;
+use troupe_test_engines::{BUCKET, Cluster, partition, with_cluster, with_nodes, with_paused_time};
 
 const GATEWAY: usize = 3;
 const PARTITIONS: [&str; 4] = ["a", "b", "c", "d"];
@@ -120,4 +123,95 @@ fn a_history_that_was_handed_over_vouches_for_no_later_stamp() {
     };
     assert!(!vouches(None));
     assert!(vouches(Some(Mutation::HandOverLeavesNoChange)));
+}
+
+fn progress_of(cluster: &Cluster, at: usize) -> StoreProgress {
+    cluster.nodes[at].shards.store().timelines().progress()
+}
+
+#[test]
+fn a_peers_progress_goes_back_only_with_a_new_run_and_is_forgotten_with_its_link() {
+    with_nodes(1, 1, async |cluster| {
+        let history = cluster.nodes[0].replicas.router().history();
+        let peer = NodeId([9; 32]);
+        let change = |commit_number| StoreChange {
+            timeline: Timeline::new(1),
+            commit_number,
+        };
+
+        let before = history.mark();
+        for (run, commit_number, known) in [(1, 5, 5), (1, 7, 7), (1, 6, 7), (2, 3, 3)] {
+            let running = Timeline::new(run);
+            let last = change(commit_number);
+            history.hear(peer, StoreProgress { running, last });
+            assert_eq!(history.last_change(peer, before), Some(change(known)));
+            assert!(history.has_heard_of(peer, change(known)));
+            assert!(!history.has_heard_of(peer, change(known + 1)));
+        }
+        let after = history.mark();
+        assert_eq!(history.last_change(peer, after), None);
+
+        history.link_changed(peer);
+        assert_eq!(history.last_change(peer, before), None);
+        assert!(history.has_forgotten(peer, before));
+        assert!(!history.has_forgotten(peer, after));
+    });
+}
+
+#[test]
+fn a_replica_that_has_lost_or_received_a_shard_no_longer_vouches_for_its_past() {
+    with_nodes(1, 1, async |cluster| {
+        let history = cluster.nodes[0].replicas.router().history();
+        let shards: ShardSet = [partition("pk").shard()].into_iter().collect();
+        for is_lost in [true, false] {
+            let written = cluster.write(0, "sk", Context::empty(), "v").await;
+            written.expect("the node is up");
+            let before = progress_of(&cluster, 0);
+
+            let stored = match is_lost {
+                true => history.forget(&shards).await,
+                false => history.received(2, &shards).await,
+            };
+            stored.expect("the disk works");
+
+            // A stamp of the running timeline would not be checked at all.
+            let after = progress_of(&cluster, 0);
+            assert_ne!(after.running, before.running);
+            assert_eq!(
+                history.shards_with(before.last),
+                ShardSet::ALL.without(&shards)
+            );
+            assert_eq!(history.shards_with(after.last), ShardSet::ALL);
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow: run `.ci/run`"]
+fn one_of_two_copies_adopts_no_history_from_a_comparison_during_which_either_gave_up_rows() {
+    const INTERVAL: Duration = Duration::from_millis(ANTI_ENTROPY_INTERVAL_MS);
+    for restless in [0, 1] {
+        with_paused_time(async {
+            let cluster = Cluster::start_with_anti_entropy(2, 2, |all, id| all.node(id)).await;
+            let history = |at: usize| cluster.nodes[at].replicas.router().history();
+            let written = cluster.write(1, "sk", Context::empty(), "v").await;
+            written.expect("both nodes are up");
+            let change = progress_of(&cluster, 1).last;
+            let is_adopted = || {
+                history(0)
+                    .shards_with(change)
+                    .contains(partition("pk").shard())
+            };
+
+            for _ in 0..8 {
+                let forgotten = history(restless).forget(&ShardSet::default()).await;
+                forgotten.expect("the disk works");
+                sleep(INTERVAL / 4).await;
+            }
+            assert!(!is_adopted());
+
+            sleep(2 * INTERVAL).await;
+            assert!(is_adopted());
+        });
+    }
 }
