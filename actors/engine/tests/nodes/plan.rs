@@ -462,6 +462,13 @@ impl Plan {
         })
     }
 
+    pub(crate) fn has_slow_flushes(&self) -> bool {
+        matches!(
+            self.condition,
+            Some(Condition::SlowFlush | Condition::OneSlowFlush)
+        )
+    }
+
     /// How far a clock is ahead apart from all episodes.
     pub(crate) fn lasting_clock_error_ms(&self, machine: usize) -> i64 {
         match self.condition {

@@ -3,7 +3,7 @@
 use super::{Client, Served};
 use crate::disk::DiskStore;
 use crate::durable;
-use crate::operator::create_key;
+use crate::operator::{change, create_key};
 use crate::replica::READABLE;
 use crate::run::{Promise, Run};
 use std::collections::BTreeMap;
@@ -58,13 +58,13 @@ pub(super) async fn change_key(client: &Client) -> Served {
     let was_settled = run.is_settled();
     let bytes = [(); 12].map(|()| run.draw(256) as u8);
     let id = KeyId::from_random(bytes);
-    engine.control.change(create_key(id)).await?;
+    change(run, &engine.control, create_key(id)).await?;
     durable::require(run, id, |store| mentions(store, &bytes));
 
     let exists = run.draw(2) == 0;
     if !exists {
         run.pause(2000).await;
-        engine.control.change(Command::DeleteKey { id }).await?;
+        change(run, &engine.control, Command::DeleteKey { id }).await?;
     }
 
     run.note(format_args!("{id:?} exists: {exists}"));

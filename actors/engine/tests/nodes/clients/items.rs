@@ -54,8 +54,10 @@ pub(super) fn any_key(run: &Run, name: &'static str) -> Key {
 pub(super) async fn read(client: &Client, key: Key) -> Served<(Item<'static>, Vec<NodeId>)> {
     let Client { run, engine, .. } = client;
     let began = run.oracles.items.borrow().now(run);
-    let time = HidingTime::now(client);
-    let own = |item: &Item<'_>| item.clone().into_owned();
+    let own = |item: &Item<'_>| {
+        check_hidden(run, engine.replicas.time().now().earliest, key, item);
+        item.clone().into_owned()
+    };
     let (item, readers) = engine
         .replicas
         .read_item(&partition(key.0), &item_key(key), usize::MAX, own)
@@ -66,7 +68,6 @@ pub(super) async fn read(client: &Client, key: Key) -> Served<(Item<'static>, Ve
         .items
         .borrow_mut()
         .check_read(run, began, key, &item);
-    check_hidden(client, time, key, &item);
     Ok((item, readers))
 }
 
@@ -233,11 +234,11 @@ impl HidingTime {
     }
 }
 
-/// The oracle has to allow for the clocks' errors. By the node's own time, the check is exact.
-fn check_hidden(client: &Client, began: HidingTime, key: Key, item: &Item<'_>) {
-    let due = began.lowest(client);
+/// The oracle has to allow for the clocks' errors. By the node's own time, the check is exact. So
+/// `due` must be read when the node hands out the item: gossip moves that time back and forth.
+fn check_hidden(run: &Run, due: WallMs, key: (&str, &str), item: &Item<'_>) {
     if item.next_expiry().is_some_and(|it| it.is_due(due)) {
-        client.run.fail(
+        run.fail(
             Promise::DeadValuesStayDead,
             format_args!("{key:?}: an expired value is shown"),
         );
@@ -282,14 +283,12 @@ pub(super) async fn count(client: &Client) -> Served {
 
 pub(super) async fn list(client: &Client, name: &'static str) -> Served {
     let run = &client.run;
-    let time = HidingTime::now(client);
     let began = run.oracles.items.borrow().now(run);
     let mut items = read_partition(client, name, 2).await?;
 
     for key in keys_of(name) {
         let item = items.remove(key.1).unwrap_or_default();
         run.note(format_args!("lists {key:?}: {:?}", numbers(&item)));
-        check_hidden(client, time, key, &item);
         run.oracles
             .items
             .borrow_mut()
@@ -319,11 +318,15 @@ pub(super) async fn read_partition(
     };
 
     let mut reader = ItemsReader::new(Selection::Range(range), filter, None);
+    let clock = client.engine.replicas.time();
     let mut items = Vec::new();
+    let mut emitted_at = Vec::new();
     let mut progress = ReadProgress::More;
     while progress == ReadProgress::More {
-        let mut emit =
-            |key: &str, item: &Item<'_>| items.push((key.to_owned(), item.clone().into_owned()));
+        let mut emit = |key: &str, item: &Item<'_>| {
+            items.push((key.to_owned(), item.clone().into_owned()));
+            emitted_at.push(clock.now().earliest);
+        };
         progress = client
             .engine
             .replicas
@@ -333,6 +336,10 @@ pub(super) async fn read_partition(
             client.run.fail(Promise::PagesAreOrdered, name);
             break;
         }
+    }
+
+    for ((key, item), due) in items.iter().zip(emitted_at) {
+        check_hidden(&client.run, due, (name, key), item);
     }
     Ok(items.into_iter().collect())
 }
