@@ -91,8 +91,10 @@ pub(super) fn judge(
         }
     }
 
-    // Where a read needs no majority, silence alone can leave too few. That is no evidence.
-    if lacking.is_empty() && silent >= missing {
+    // Where a read needs no majority, silence alone can leave too few. That is no evidence. A
+    // majority always has a replica that was named, or that has adopted the history of one.
+    let reads_minority = set.read_quorum < set.majority();
+    if reads_minority && lacking.is_empty() && silent >= missing {
         return Verdict::Contained;
     }
 
@@ -114,13 +116,17 @@ mod tests {
     /// Nodes are letters, and so are their changes. `named` are those of the stamp, and `answers`
     /// is like `a:ab c:`, in which `a` vouches for two changes and `c` for none.
     fn verdict(replicas: &str, named: &str, answers: &str) -> Verdict {
+        verdict_in(Consistency::Consistent, replicas, named, answers)
+    }
+
+    fn verdict_in(mode: Consistency, replicas: &str, named: &str, answers: &str) -> Verdict {
         let node = |letter: u8| NodeId([letter; 32]);
         let change = |letter: u8| StoreChange {
             timeline: Timeline::new(letter.into()),
             commit_number: 1,
         };
         let nodes: Vec<NodeId> = replicas.bytes().map(node).collect();
-        let set = ReplicaSet::new(&nodes, Consistency::Consistent);
+        let set = ReplicaSet::new(&nodes, mode);
 
         let changes = named.bytes().map(|it| (NodeTag::of(node(it)), change(it)));
         let read = Frontier {
@@ -166,7 +172,15 @@ mod tests {
     #[test]
     fn silence_is_no_evidence() {
         assert_eq!(verdict("ab", "a", "b:"), Contained);
-        assert_eq!(verdict("abc", "abc", "c:c"), Contained);
+        let degraded = verdict_in(Consistency::Degraded, "abc", "abc", "c:c");
+        assert_eq!(degraded, Contained);
+    }
+
+    /// Regression: after a rollback and a move, one silent replica hid the loss.
+    #[test]
+    fn a_majority_that_vouches_for_nothing_is_evidence_although_the_named_replica_is_silent() {
+        assert_eq!(verdict("bcd", "ab", "c: d:"), Gone);
+        assert_eq!(verdict("bcd", "ab", "c: d:a"), Contained);
     }
 
     #[test]
