@@ -3,6 +3,7 @@
 use super::{Client, Served, sort_key};
 use crate::node::id_of;
 use crate::oracle::{Key, numbers};
+use crate::plan::Condition;
 use crate::replica::stored;
 use crate::run::{Phase, Promise, Run};
 use std::collections::BTreeMap;
@@ -348,6 +349,7 @@ pub(super) async fn read_partition(
 pub(super) async fn poll(client: &Client) -> Served {
     let run = &client.run;
     let was_settled = run.is_settled();
+    let was_moving = run.is_moving.get();
     let key = any_key(run, NOTES);
     let change = async {
         run.pause(300).await;
@@ -363,7 +365,11 @@ pub(super) async fn poll(client: &Client) -> Served {
         due = change => due?,
         failure = keep_polling(client, key, &mut copy) => return failure,
     };
-    if was_settled {
+
+    // Shards that move fill a thin uplink, and a read alone may then take as long.
+    let is_thin = run.plan.condition == Some(Condition::ThinUplink);
+    let is_congested = is_thin && (was_moving || run.is_moving.get());
+    if was_settled && !is_congested {
         run.note(format_args!("ends the poll of {key:?}"));
         run.oracles
             .items
