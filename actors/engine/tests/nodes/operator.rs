@@ -16,7 +16,7 @@ use troupe_transport::Transport;
 /// Applies the first layout, and creates the users' access key.
 pub(crate) async fn found(run: Rc<Run>, control: Control) {
     let roles = (0..run.plan.nodes).map(|machine| role(machine, machine < run.plan.storage_nodes));
-    apply(&run, &control, roles.collect(), None)
+    apply(&control, roles.collect(), None)
         .await
         .expect("no fault has begun");
 
@@ -44,7 +44,7 @@ pub(crate) async fn change_layout(run: Rc<Run>, control: Control) {
         .map(|_| run.random().below(nodes + 1))
         .collect();
     let roles = (0..nodes).map(|machine| role(machine, !gateways.contains(&machine)));
-    let outcome = apply(&run, &control, roles.collect(), None).await;
+    let outcome = apply(&control, roles.collect(), None).await;
     run.note(format_args!(
         "a layout with the gateways {gateways:?}: {outcome:?}"
     ));
@@ -61,7 +61,7 @@ pub(crate) async fn move_shards(run: Rc<Run>, control: Control, first: usize, co
         leader_zones: Some([format!("zone{first}")].into()),
         ..ParameterChanges::default()
     };
-    if let Err(error) = apply(&run, &control, roles.collect(), Some(parameters)).await {
+    if let Err(error) = apply(&control, roles.collect(), Some(parameters)).await {
         run.fail(Promise::CallsAreServed, error);
     }
 }
@@ -160,27 +160,14 @@ fn role(machine: usize, stores: bool) -> (NodeId, StagedRole) {
     (id_of(machine), StagedRole::Assign(role))
 }
 
-/// Simultaneous commands can run out of time on slow disks, as `docs/design/control-plane.md` says.
-/// Such a command has changed nothing, and must succeed when its operator repeats it.
-pub(crate) async fn change(
-    run: &Run,
-    control: &Control,
-    command: Command,
-) -> Result<(), ControlError> {
-    let may_time_out = run.is_settled() && run.plan.has_slow_flushes();
-    match control.change(command.clone()).await {
-        Err(ControlError::NoMajority { .. }) if may_time_out => control.change(command).await,
-        outcome => outcome,
-    }
-}
-
 async fn apply(
-    run: &Run,
     control: &Control,
     roles: Vec<(NodeId, StagedRole)>,
     parameters: Option<ParameterChanges>,
 ) -> Result<(), ControlError> {
     let version = control.snapshot().layout.version().number + 1;
-    change(run, control, Command::StageLayout { roles, parameters }).await?;
-    change(run, control, Command::ApplyLayout { version }).await
+    control
+        .change(Command::StageLayout { roles, parameters })
+        .await?;
+    control.change(Command::ApplyLayout { version }).await
 }

@@ -3,10 +3,11 @@
 use super::{Client, Served};
 use crate::disk::DiskStore;
 use crate::durable;
-use crate::operator::{change, create_key};
+use crate::operator::create_key;
 use crate::replica::READABLE;
 use crate::run::{Promise, Run};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use troupe_base::limits::CUT_OFF_AFTER_MS;
 use troupe_control::layout::{Layout, LayoutVersion};
@@ -17,6 +18,8 @@ use troupe_store::Snapshot;
 pub(crate) struct ControlOracle {
     versions: BTreeMap<u64, Arc<LayoutVersion>>,
     keys: Vec<KeyChange>,
+    /// Each operator that is at work holds a clone.
+    operators: Rc<()>,
 }
 
 /// The last change of a key.
@@ -56,15 +59,27 @@ impl ControlOracle {
 pub(super) async fn change_key(client: &Client) -> Served {
     let Client { run, engine, .. } = client;
     let was_settled = run.is_settled();
+
+    // On slow disks, simultaneous commands can make each other time out, as the book says. So while
+    // every call must succeed, one operator works at a time there, and leaves gaps for others.
+    let at_work = Rc::clone(&run.oracles.control.borrow().operators);
+    if was_settled && run.plan.has_slow_flushes() {
+        let is_alone = Rc::strong_count(&at_work) == 2;
+        if !is_alone {
+            return Ok(());
+        }
+        run.pause(2000).await;
+    }
+
     let bytes = [(); 12].map(|()| run.draw(256) as u8);
     let id = KeyId::from_random(bytes);
-    change(run, &engine.control, create_key(id)).await?;
+    engine.control.change(create_key(id)).await?;
     durable::require(run, id, |store| mentions(store, &bytes));
 
     let exists = run.draw(2) == 0;
     if !exists {
         run.pause(2000).await;
-        change(run, &engine.control, Command::DeleteKey { id }).await?;
+        engine.control.change(Command::DeleteKey { id }).await?;
     }
 
     run.note(format_args!("{id:?} exists: {exists}"));
