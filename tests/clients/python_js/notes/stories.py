@@ -294,7 +294,8 @@ def a_removed_account_is_signed_out(site: Compose, bob: Page) -> None:
 
 
 def the_guide_restores_accounts_and_opens_the_console(site: Compose, devices: Devices) -> None:
-    guide = (site.folder / "../../docs/how-to/own-application.md").read_text().splitlines()
+    page_text = (site.folder / "../../docs/how-to/own-application.md").read_text()
+    guide = page_text.replace("&&\n", "&& ").splitlines()
 
     def follow(words: str) -> str:
         (command,) = (line for line in guide if line.startswith("docker") and words in line)
@@ -303,7 +304,6 @@ def the_guide_restores_accounts_and_opens_the_console(site: Compose, devices: De
     follow("tar -c")
     site.account("remove", "an")
     follow("tar -x")
-    follow("caddy reload")
     assert site.status("an", "/api/account") == 200
 
     page = devices.browser.new_page()
