@@ -1,88 +1,207 @@
-//! Unary gRPC calls over HTTP/2.
+//! Unary gRPC calls over HTTP/2 (RFC 9113).
 //!
 //! The requests are rendered before a measurement, and the answers are not decoded, as for the
-//! other protocols. A gRPC library would do both during it, on the cores that the server needs.
+//! other protocols. A library would do both during it, on the cores that the server needs. Even the
+//! crate `h2` made etcd measurably slower.
 
-use bytes::Bytes;
-use h2::client::SendRequest;
-use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderMap, HeaderValue, Request, Uri, header};
-use std::error::Error;
+use std::collections::HashMap;
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedWriteHalf;
+use tokio::sync::{mpsc, oneshot};
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const FRAME_HEAD_BYTES: usize = 9;
+const FRAME_BYTES_MAX: usize = 16_384;
+const READ_BYTES: usize = 128 << 10;
 
 /// So large that flow control never holds an answer back.
 const WINDOW_BYTES: u32 = 1 << 30;
+/// The first window of a stream. Requests fit into it, and etcd enforces no other window.
+const REQUEST_BYTES_MAX: usize = 65_535;
+
+// The types of frames, their flags, and a setting.
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const WINDOW_UPDATE: u8 = 8;
+const END_STREAM: u8 = 1;
+const ACK: u8 = 1;
+const END_HEADERS: u8 = 4;
+const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
 
 /// One connection. Its clones make their calls on it concurrently.
 #[derive(Clone)]
-pub(crate) struct Channel(SendRequest<Bytes>);
+pub(crate) struct Channel(mpsc::UnboundedSender<(Vec<u8>, Answer)>);
+
+/// Receives the body of a response.
+type Answer = oneshot::Sender<Vec<u8>>;
 
 /// A Protocol Buffers message, in the [wire format](https://protobuf.dev/programming-guides/encoding/).
 #[derive(Default)]
 pub(crate) struct Message(Vec<u8>);
 
-/// Hides that a socket takes vectored writes. With those, h2 spends a system call on each body of
-/// 256 bytes or more. Without them it sends all ready calls at once, as etcd's own client does.
-struct Unvectored(OwnedWriteHalf);
+/// The state of a connection.
+#[derive(Default)]
+struct Session {
+    unsent: Vec<u8>,
+    calls_made: u32,
+    /// The calls under way by their streams, each with what it has received.
+    calls: HashMap<u32, (Answer, Vec<u8>)>,
+    /// The method whose headers are the newest in the server's table.
+    indexed_path: Vec<u8>,
+    /// How much of the connection's window the responses have used.
+    received_bytes: u32,
+}
 
 impl Channel {
     /// Spawns the task that serves the connection until all clones are dropped.
-    pub(crate) async fn open(stream: TcpStream) -> io::Result<Channel> {
-        let (reader, writer) = stream.into_split();
-        let (sender, connection) = h2::client::Builder::new()
-            .initial_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES)
-            .handshake(tokio::io::join(reader, Unvectored(writer)))
-            .await
-            .map_err(io::Error::other)?;
-        tokio::spawn(connection);
-        Ok(Channel(sender))
+    pub(crate) fn open(stream: TcpStream) -> Channel {
+        let (calls, queue) = mpsc::unbounded_channel();
+        tokio::spawn(Session::default().run(stream, queue));
+        Channel(calls)
     }
 
     /// Sends the result of [`Message::into_request`], and appends the response's body to `answer`.
     ///
     /// # Errors
-    /// If the connection fails, or the call's status is not `OK`.
-    pub(crate) async fn call(
-        &mut self,
-        request: &[u8],
-        answer: &mut Vec<u8>,
-    ) -> Result<(), Box<dyn Error + Send + Sync>> {
-        let path_bytes = memchr::memchr(0, request).ok_or("the request has no path")?;
-        let mut frame = Bytes::copy_from_slice(request);
-        let uri = Uri::builder()
-            .scheme(Scheme::HTTP)
-            .authority(Authority::from_static("localhost"))
-            .path_and_query(PathAndQuery::from_maybe_shared(frame.split_to(path_bytes))?)
-            .build()?;
-        let head = Request::post(uri)
-            .header(
-                header::CONTENT_TYPE,
-                HeaderValue::from_static("application/grpc"),
-            )
-            .header(header::TE, HeaderValue::from_static("trailers"))
-            .body(())?;
+    /// If the connection or the call fails. A call that fails has no body, so its status need not be
+    /// decoded.
+    pub(crate) async fn call(&self, request: &[u8], answer: &mut Vec<u8>) -> io::Result<()> {
+        let (sender, answered) = oneshot::channel();
+        let call = (request.to_vec(), sender);
+        self.0.send(call).map_err(io::Error::other)?;
 
-        std::future::poll_fn(|context| self.0.poll_ready(context)).await?;
-        let (response, mut stream) = self.0.send_request(head, false)?;
-        stream.send_data(frame, true)?;
+        let body = answered.await.map_err(io::Error::other)?;
+        if body.is_empty() {
+            return Err(io::Error::other("the server has refused a call"));
+        }
+        answer.extend_from_slice(&body);
+        Ok(())
+    }
+}
 
-        let (head, mut body) = response.await?.into_parts();
-        while let Some(chunk) = body.data().await.transpose()? {
-            body.flow_control().release_capacity(chunk.len())?;
-            answer.extend_from_slice(&chunk);
+impl Session {
+    /// Sends all calls that are ready in one write, as etcd's own client does.
+    async fn run(
+        mut self,
+        mut socket: TcpStream,
+        mut queue: mpsc::UnboundedReceiver<(Vec<u8>, Answer)>,
+    ) -> io::Result<()> {
+        let window = WINDOW_BYTES.to_be_bytes();
+        self.unsent.extend_from_slice(PREFACE);
+        self.send(
+            SETTINGS,
+            0,
+            0,
+            &[&INITIAL_WINDOW_SIZE[..], &window].concat(),
+        );
+        self.send(WINDOW_UPDATE, 0, 0, &window);
+
+        let mut calls = Vec::new();
+        let mut unread = Vec::with_capacity(READ_BYTES);
+        loop {
+            socket.write_all(&self.unsent).await?;
+            self.unsent.clear();
+
+            let progress = tokio::select! {
+                count = queue.recv_many(&mut calls, usize::MAX) => count,
+                bytes = socket.read_buf(&mut unread) => bytes?,
+            };
+            if progress == 0 {
+                return Ok(());
+            }
+
+            for (request, answer) in calls.drain(..) {
+                self.begin(&request, answer);
+            }
+            let mut rest = &unread[..];
+            while let Some(after) = self.receive(rest) {
+                rest = after;
+            }
+            unread.drain(..unread.len() - rest.len());
+        }
+    }
+
+    fn begin(&mut self, request: &[u8], answer: Answer) {
+        let path_bytes = memchr::memchr(0, request).expect("a request has a path");
+        let (path, body) = request.split_at(path_bytes);
+        assert!(body.len() <= REQUEST_BYTES_MAX, "a request is too large");
+
+        let stream = 2 * self.calls_made + 1;
+        self.calls_made += 1;
+        self.calls.insert(stream, (answer, Vec::new()));
+        self.send_headers(stream, path);
+
+        let mut pieces = body.chunks(FRAME_BYTES_MAX).peekable();
+        while let Some(piece) = pieces.next() {
+            let flags = pieces.peek().map_or(END_STREAM, |_| 0);
+            self.send(DATA, flags, stream, piece);
+        }
+    }
+
+    /// In HPACK (RFC 7541): `POST`, `http`, the path, the authority, the content type and `te`. The
+    /// server adds the last four to its table, and later calls of the method refer to them.
+    fn send_headers(&mut self, stream: u32, path: &[u8]) {
+        if self.indexed_path == path {
+            return self.send(HEADERS, END_HEADERS, stream, b"\x83\x86\xc1\xc0\xbf\xbe");
         }
 
-        // A response without a body has its status in the head.
-        let trailers: HeaderMap = body.trailers().await?.unwrap_or(head.headers);
-        match trailers.get("grpc-status") {
-            Some(status) if status == "0" => Ok(()),
-            _ => Err(format!("the call has failed: {trailers:?}").into()),
+        let start = [0x83, 0x86, 0x44, path.len() as u8];
+        let others = b"\x41\x09localhost\x5f\x10application/grpc\x40\x02te\x08trailers";
+        self.send(
+            HEADERS,
+            END_HEADERS,
+            stream,
+            &[&start, path, others].concat(),
+        );
+        self.indexed_path = path.to_vec();
+    }
+
+    /// Handles the first frame, and returns the bytes after it. `None` if it is incomplete.
+    fn receive<'b>(&mut self, bytes: &'b [u8]) -> Option<&'b [u8]> {
+        let (head, rest) = bytes.split_first_chunk::<FRAME_HEAD_BYTES>()?;
+        let [high, middle, low, kind, flags, stream @ ..] = *head;
+        let length = u32::from_be_bytes([0, high, middle, low]);
+        let stream = u32::from_be_bytes(stream);
+        let (payload, rest) = rest.split_at_checked(length as usize)?;
+
+        match kind {
+            SETTINGS if flags & ACK == 0 => self.send(SETTINGS, ACK, 0, &[]),
+            PING if flags & ACK == 0 => self.send(PING, ACK, 0, payload),
+            DATA => self.receive_data(stream, payload),
+            HEADERS if flags & END_STREAM != 0 => self.finish(stream),
+            RST_STREAM => self.finish(stream),
+            _ => {}
+        }
+        Some(rest)
+    }
+
+    fn receive_data(&mut self, stream: u32, payload: &[u8]) {
+        if let Some((_, body)) = self.calls.get_mut(&stream) {
+            body.extend_from_slice(payload);
+        }
+
+        self.received_bytes += payload.len() as u32;
+        if self.received_bytes > WINDOW_BYTES / 2 {
+            let increment = std::mem::take(&mut self.received_bytes);
+            self.send(WINDOW_UPDATE, 0, 0, &increment.to_be_bytes());
+        }
+    }
+
+    fn finish(&mut self, stream: u32) {
+        if let Some((answer, body)) = self.calls.remove(&stream) {
+            // The load may have ended.
+            let _ = answer.send(body);
+        }
+    }
+
+    fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+        let length = (payload.len() as u32).to_be_bytes();
+        for part in [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload] {
+            self.unsent.extend_from_slice(part);
         }
     }
 }
@@ -113,23 +232,5 @@ impl Message {
     fn varint(self, number: usize) -> Message {
         // Postcard's integers are LEB128 too.
         Message(postcard::to_extend(&number, self.0).expect("a vector grows"))
-    }
-}
-
-impl AsyncWrite for Unvectored {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }

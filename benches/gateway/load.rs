@@ -294,8 +294,8 @@ impl Connection {
                 Err(io::ErrorKind::UnexpectedEof.into())
             }
             Link::Shared(channel) => {
-                let called = channel.call(request, &mut self.buffer).await;
-                called.map(|()| (0, true)).map_err(io::Error::other)
+                channel.call(request, &mut self.buffer).await?;
+                Ok((0, true))
             }
         }
     }
@@ -319,7 +319,7 @@ impl Connector {
             Protocol::Http => Link::Own(self.connect().await?, response::http),
             Protocol::Resp => Link::Own(self.connect().await?, response::resp),
             Protocol::Grpc { channels } => {
-                let open = || async { Channel::open(self.connect().await?).await };
+                let open = || async { self.connect().await.map(Channel::open) };
                 let channel = self.channels[number % channels].get_or_try_init(open);
                 Link::Shared(channel.await?.clone())
             }
