@@ -416,12 +416,12 @@ pub enum ControlError {
     },
     /// The change was proposed and too few nodes answered, so its outcome is unknown.
     #[error(
-        "it is not known whether the change is made: these did not answer within {CONTROL_CONFIRM_S} s: {}. The nodes decide it \
-         as soon as a majority is connected. Check the state before you repeat the command",
-        list(.missing)
+        "it is not known whether the change is made: {}. Check the state before you repeat the \
+         command",
+        why_undecided(.missing)
     )]
     Undecided {
-        /// The nodes that did not answer.
+        /// The nodes that did not answer. Empty if other commands have kept interrupting it.
         missing: Vec<NodeId>,
     },
     /// The change is made, but too few nodes confirmed that they hold it.
@@ -465,6 +465,17 @@ fn why_no_majority(needed: &str, missing: &[NodeId]) -> String {
     }
     format!(
         "it takes {needed}, and these did not answer within {CONTROL_CONFIRM_S} s: {}",
+        list(missing)
+    )
+}
+
+fn why_undecided(missing: &[NodeId]) -> String {
+    if missing.is_empty() {
+        return format!("other changes have interrupted it for {CONTROL_CONFIRM_S} s");
+    }
+    format!(
+        "these did not answer within {CONTROL_CONFIRM_S} s: {}. The nodes decide it as soon as a \
+         majority is connected",
         list(missing)
     )
 }

@@ -368,7 +368,8 @@ impl Proposals {
         }
 
         // The command has timed out. If its decree was proposed, it may still be chosen.
-        let missing: Vec<NodeId> = proposer.waits_for().into_iter().collect();
+        let is_silent = |node: &NodeId| !proposer.has_met_rival() || !peers.reaches(*node);
+        let missing = proposer.waits_for().into_iter().filter(is_silent).collect();
         let error = match (proposer.has_proposed(), *number) {
             (true, _) => ControlError::Undecided { missing },
             (false, 1) => ControlError::NoMajority {

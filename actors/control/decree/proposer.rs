@@ -35,6 +35,7 @@ pub struct Proposer {
     accepted_by: BTreeSet<NodeId>,
     /// Under this ballot or an earlier one.
     has_proposed: bool,
+    has_met_rival: bool,
     age_ticks: u32,
     /// Ticks to skip before the requests are sent again.
     pause_ticks: u32,
@@ -68,6 +69,7 @@ impl Proposer {
             state: BallotState::Preparing,
             accepted_by: BTreeSet::new(),
             has_proposed: false,
+            has_met_rival: false,
             age_ticks: 0,
             pause_ticks: 0,
             yields_until_ticks: 0,
@@ -95,6 +97,12 @@ impl Proposer {
     /// gives up.
     pub fn has_proposed(&self) -> bool {
         self.has_proposed
+    }
+
+    /// Whether it has paused for another proposer. The nodes that it [waits for](Proposer::waits_for)
+    /// may then have had no request, or only just now.
+    pub(crate) fn has_met_rival(&self) -> bool {
+        self.has_met_rival
     }
 
     pub fn chosen(&self) -> Option<&Decree> {
@@ -135,6 +143,7 @@ impl Proposer {
 
     /// Records that the proposer pauses for a rival.
     pub(crate) fn yield_to_rival(&mut self) {
+        self.has_met_rival = true;
         self.yields_until_ticks = self.age_ticks.saturating_add(RIVAL_WORK_TICKS_MAX);
     }
 

@@ -148,6 +148,32 @@ fn a_command_that_times_out_behind_a_slow_disk_blames_no_node() {
     );
 }
 
+/// Regression: the error named nodes that were up.
+#[test]
+fn a_command_that_times_out_behind_a_rival_blames_only_nodes_without_a_link() {
+    let mut voter = Voter::new();
+    let DecreeMessage::Prepare { number, ballot } = voter.command(photos()).request("Prepare")
+    else {
+        panic!()
+    };
+    let refusal = DecreeMessage::Refused {
+        number,
+        ballot,
+        promised: BALLOT,
+    };
+    voter.receive(1, ControlMessage::Decree(refusal));
+    voter.step(Event::Link {
+        peer: node(2),
+        is_up: false,
+    });
+
+    let answers = voter.tick(CONFIRM_MS).answers();
+    let [Err(ControlError::NoMajority { missing, .. })] = &answers[..] else {
+        panic!("{answers:?}")
+    };
+    assert_eq!(missing, &[node(2)]);
+}
+
 #[test]
 fn an_outbid_proposer_waits_for_the_next_tick() {
     let mut voter = Voter::new();
