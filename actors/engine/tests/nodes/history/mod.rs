@@ -60,6 +60,14 @@ struct Device {
     has_passed: Changes,
 }
 
+struct StoredNote {
+    note: u64,
+    stamp: HistoryStamp,
+    /// Whether the stamp has not waited for a slow replica. The loss of the note may then go
+    /// unreported: see the limits in `docs/design/history.md`.
+    has_skipped_replica: bool,
+}
+
 struct Game<'w> {
     world: &'w mut World,
     run: Rc<Run>,
@@ -238,27 +246,37 @@ impl<'w> Game<'w> {
         Some(())
     }
 
-    fn store_note(&mut self, key: &'static str) -> Option<(u64, HistoryStamp)> {
+    fn store_note(&mut self, key: &'static str) -> Option<StoredNote> {
         let note = self.change();
-        let stamp = self.call(async move |engine| {
+        self.call(async move |engine| {
             // A replica refuses writes as soon as it knows that its layout version has retired.
             if device::write(&engine, key, note).await.is_err() {
                 device::write(&engine, key, note).await?;
             }
-            Ok(engine.replicas.stamp(&partition(key)).await?)
-        })?;
-        Some((note, stamp))
+            let stamp = engine.replicas.stamp(&partition(key)).await?;
+
+            let router = engine.replicas.router();
+            let (reachable, _) = router.readers(&router.layout(), partition(key).shard());
+            let is_named = |node: &_| stamp.read.change_at(*node).is_some();
+            Ok(StoredNote {
+                note,
+                has_skipped_replica: !reachable.iter().all(is_named),
+                stamp,
+            })
+        })
     }
 
     /// Writes a note. A device that follows a list keeps it, together with the write's stamp.
     fn write(&mut self, device: usize) -> Option<()> {
-        let (note, stamp) = self.store_note(NOTES)?;
+        let stored = self.store_note(NOTES)?;
         let device = &mut self.devices[device];
         if let Cursor::List(position) = &mut device.cursor
             && position.stage != Stage::Unknown
         {
-            position.stamps.push(stamp);
-            device.has.insert(note);
+            position.stamps.push(stored.stamp);
+            if !stored.has_skipped_replica {
+                device.has.insert(stored.note);
+            }
             device.may_know.extend(&self.changes);
             device.has_passed.extend(&self.changes);
         }
