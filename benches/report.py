@@ -160,7 +160,7 @@ class Section:
         return [table(self.run([self.options.benchmarks["scale"], nodes]), "nodes")]
 
     def rates(self, arguments):
-        rates = table(self.gateway(f"--no-disk-probe --others {arguments}"), "workload")
+        rates = table(self.gateway(f"--no-disk-probe --others {arguments}", rounds=7), "workload")
         add_best_of_etcd(rates)
         garages = ["Garage, flushing /s", "Garage, no flush /s"]
         return rates.only("Troupe /s", "p99 ms", *garages, "etcd /s", "its connections", "Redis /s")

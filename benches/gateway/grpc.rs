@@ -34,7 +34,9 @@ const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
 
 /// One connection. Its clones make their calls on it concurrently.
 #[derive(Clone)]
-pub(crate) struct Channel(mpsc::UnboundedSender<(Vec<u8>, Answer)>);
+pub(crate) struct Channel(mpsc::UnboundedSender<Call>);
+
+type Call = (Vec<u8>, Answer);
 
 /// Receives the body of a response.
 type Answer = oneshot::Sender<Vec<u8>>;
@@ -88,7 +90,7 @@ impl Session {
     async fn run(
         mut self,
         mut socket: TcpStream,
-        mut queue: mpsc::UnboundedReceiver<(Vec<u8>, Answer)>,
+        mut queue: mpsc::UnboundedReceiver<Call>,
     ) -> io::Result<()> {
         let window = WINDOW_BYTES.to_be_bytes();
         self.unsent.extend_from_slice(PREFACE);
@@ -100,33 +102,33 @@ impl Session {
         );
         self.send(WINDOW_UPDATE, 0, 0, &window);
 
-        let mut calls = Vec::new();
         let mut unread = Vec::with_capacity(READ_BYTES);
         loop {
+            while let Ok(call) = queue.try_recv() {
+                self.begin(call);
+            }
             socket.write_all(&self.unsent).await?;
             self.unsent.clear();
 
-            let progress = tokio::select! {
-                count = queue.recv_many(&mut calls, usize::MAX) => count,
-                bytes = socket.read_buf(&mut unread) => bytes?,
-            };
-            if progress == 0 {
-                return Ok(());
+            tokio::select! {
+                call = queue.recv() => match call {
+                    Some(call) => self.begin(call),
+                    None => return Ok(()),
+                },
+                bytes = socket.read_buf(&mut unread) => {
+                    if bytes? == 0 {
+                        return Ok(());
+                    }
+                    self.receive_all(&mut unread);
+                    // The callers' next requests then share a write with the answers to pings.
+                    tokio::task::yield_now().await;
+                }
             }
-
-            for (request, answer) in calls.drain(..) {
-                self.begin(&request, answer);
-            }
-            let mut rest = &unread[..];
-            while let Some(after) = self.receive(rest) {
-                rest = after;
-            }
-            unread.drain(..unread.len() - rest.len());
         }
     }
 
-    fn begin(&mut self, request: &[u8], answer: Answer) {
-        let path_bytes = memchr::memchr(0, request).expect("a request has a path");
+    fn begin(&mut self, (request, answer): Call) {
+        let path_bytes = memchr::memchr(0, &request).expect("a request has a path");
         let (path, body) = request.split_at(path_bytes);
         assert!(body.len() <= REQUEST_BYTES_MAX, "a request is too large");
 
@@ -158,6 +160,15 @@ impl Session {
             &[&start, path, others].concat(),
         );
         self.indexed_path = path.to_vec();
+    }
+
+    /// Takes the complete frames out of `unread`.
+    fn receive_all(&mut self, unread: &mut Vec<u8>) {
+        let mut rest = &unread[..];
+        while let Some(after) = self.receive(rest) {
+            rest = after;
+        }
+        unread.drain(..unread.len() - rest.len());
     }
 
     /// Handles the first frame, and returns the bytes after it. `None` if it is incomplete.
