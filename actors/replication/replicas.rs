@@ -30,7 +30,7 @@ use troupe_quorum::subscription::QuorumSubscription;
 use troupe_quorum::write::Writer;
 use troupe_quorum::{ReadError, range_read};
 use troupe_shard::{
-    BatchPart, ItemWrite, LogPosition, Quota, Receipt, Shards, Watched, WriteError,
+    BatchPart, ItemWrite, LogPosition, Quota, Shards, Watched, WriteError, WrittenVersion,
 };
 use troupe_store::range::KeyRange;
 use troupe_transactions::batch_gate::RunningBatch;
@@ -159,7 +159,7 @@ impl Replicas {
     }
 
     /// Writes items of one shard in one transaction, at the nearest replica that can coordinate
-    /// them. Returns a receipt for each write, in their order.
+    /// them. Returns an item version for each write, in their order.
     ///
     /// # Errors
     /// [`WriteError`] says whether the write may have been stored.
@@ -168,19 +168,21 @@ impl Replicas {
         layout: &Layout,
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
-    ) -> Result<Vec<Receipt>, WriteError> {
+    ) -> Result<Vec<WrittenVersion>, WriteError> {
         self.writer().write(layout, shard, writes).await
     }
 
     /// Writes each part of a batch as [`Replicas::write`] does. Returns the outcomes in the order
-    /// of the parts, with receipts only if `wants_receipts`.
+    /// of the parts, with item versions only if `wants_item_versions`.
     pub async fn write_all(
         &self,
         layout: &Layout,
         parts: Vec<BatchPart>,
-        wants_receipts: bool,
-    ) -> Vec<Result<Vec<Receipt>, WriteError>> {
-        self.writer().write_all(layout, parts, wants_receipts).await
+        wants_item_versions: bool,
+    ) -> Vec<Result<Vec<WrittenVersion>, WriteError>> {
+        self.writer()
+            .write_all(layout, parts, wants_item_versions)
+            .await
     }
 
     /// Checks, without writing, that no part of a batch would be refused now and that the whole

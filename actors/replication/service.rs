@@ -120,10 +120,12 @@ impl Inner {
             Message::Coordinate {
                 version,
                 writes,
-                wants_receipts,
+                wants_item_versions,
                 quota,
             } => {
-                let mode = WriteMode::Commit { wants_receipts };
+                let mode = WriteMode::Commit {
+                    wants_item_versions,
+                };
                 let written = self.write(from, version, writes, quota, mode);
                 self.router.calls().serve(written).await?
             }

@@ -16,8 +16,8 @@ use super::request::{ReplyTo, ShardRequest};
 use super::row_check::RowChecker;
 use super::{
     Acceptors, BatchId, Effect, Event, Fence, HeadScan, ItemWrite, PollError, PollId, ProposalId,
-    ReadRow, Receipt, RegisterReply, RegisterRequest, RequestId, ShardCore, Staged, States,
-    Watched, WriteError, WritePlan,
+    ReadRow, RegisterReply, RegisterRequest, RequestId, ShardCore, Staged, States, Watched,
+    WriteError, WritePlan, WrittenVersion,
 };
 use actix::dev::channel::channel;
 use actix::prelude::*;
@@ -114,7 +114,7 @@ struct PendingReply {
     answer: ReplyTo,
     timing: Option<TimedWrite>,
     /// What the caller receives on success.
-    receipts: Vec<Receipt>,
+    item_versions: Vec<WrittenVersion>,
 }
 
 /// What the shards of a node share.
@@ -513,7 +513,7 @@ impl ShardActor {
         let request = self.add_pending(PendingReply {
             answer,
             timing,
-            receipts: staged.take_receipts(),
+            item_versions: staged.take_item_versions(),
         });
         self.step(Event::Submit { request, staged });
     }
@@ -608,7 +608,7 @@ impl ShardActor {
         if let Some((timing, peer)) = pending.timing.zip(answered_by) {
             timing.decided_by(peer);
         }
-        let outcome = outcome.map(|()| pending.receipts);
+        let outcome = outcome.map(|()| pending.item_versions);
         self.sender.answer(pending.answer, outcome);
     }
 
@@ -703,7 +703,7 @@ impl ShardActor {
         let request = self.add_pending(PendingReply {
             answer: answer.into(),
             timing: None,
-            receipts: Vec::new(),
+            item_versions: Vec::new(),
         });
         self.step(Event::RowsMissing { request, recounts });
 

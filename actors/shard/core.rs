@@ -19,9 +19,9 @@ use super::pollers::Pollers;
 use super::tombstones::{CollectionHorizon, may_collect};
 use super::write::quota_charge;
 use super::{
-    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, Quota, Receipt, Register,
+    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, Quota, Register,
     RegisterPromise, RegisterReply, RegisterRequest, RequestId, ShardClock, States, UnknownCause,
-    WriteError, WritePlan,
+    WriteError, WritePlan, WrittenVersion,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,7 +110,7 @@ pub struct Staged {
     /// The newest uncommitted batch that the answer must wait for if `writes` is empty.
     after: Option<BatchId>,
     /// One for each write in the client's order, if the plan asks for them.
-    receipts: Box<[Receipt]>,
+    item_versions: Box<[WrittenVersion]>,
     /// The collection horizon that a merge implies, because another replica has already collected
     /// tombstones.
     collected_upto: Position,
@@ -127,9 +127,9 @@ impl Staged {
         self.batch.bytes
     }
 
-    /// Takes the receipts, which are valid once [`Effect::Answer`] reports success.
-    pub(crate) fn take_receipts(&mut self) -> Vec<Receipt> {
-        std::mem::take(&mut self.receipts).into_vec()
+    /// Takes the item versions, which are valid once [`Effect::Answer`] reports success.
+    pub(crate) fn take_item_versions(&mut self) -> Vec<WrittenVersion> {
+        std::mem::take(&mut self.item_versions).into_vec()
     }
 
     /// Whether it goes to the committer. A merge or a removal that changes nothing does not.
@@ -460,7 +460,7 @@ impl ShardCore {
         let WritePlan {
             layout,
             quota,
-            wants_receipts,
+            wants_item_versions,
             expiry_time,
         } = plan;
         self.admit_write(&layout)?;
@@ -473,8 +473,8 @@ impl ShardCore {
         }
 
         staged.batch.dots.reserve_exact(writes.len());
-        if wants_receipts {
-            staged.receipts = vec![Receipt::default(); writes.len()].into();
+        if wants_item_versions {
+            staged.item_versions = vec![WrittenVersion::default(); writes.len()].into();
         }
         let applied = self.apply_writes(now, expiry_time, writes, quota, read, Some(&mut staged));
         // A write that is refused may have retired the writer id too.
@@ -888,8 +888,8 @@ impl ShardCore {
                 changed = Position(dot.time);
                 if let Some(staged) = &mut staged {
                     staged.batch.dots.push((dot, key.clone()));
-                    if let Some(receipt) = staged.receipts.get_mut(at) {
-                        *receipt = write.receipt(dot, &new);
+                    if let Some(item_version) = staged.item_versions.get_mut(at) {
+                        *item_version = write.item_version(dot, &new);
                     }
                 }
             }
@@ -1137,7 +1137,7 @@ impl ShardCore {
             writes: Vec::new(),
             states: States::default(),
             after: None,
-            receipts: Box::default(),
+            item_versions: Box::default(),
             collected_upto: Position(0),
             register: None,
             chooses_proposal: false,

@@ -12,9 +12,9 @@ use super::request::{ReplyTo, ShardRequest, Tally, WriteOutcome};
 use super::row_check::{HasPeers, RowChecker};
 use super::{
     Acceptors, BatchPart, Changes, Event, HeadScan, ItemState, ItemWrite, PollError, PollId,
-    ProposalId, Quota, QuotaLookup, Receipt, RegisterPromise, RegisterReply, RegisterRequest,
-    Removal, RoundEnd, ShardCore, ShardLimits, States, Transition, UnknownCause, Watched,
-    WriteError, WritePlan,
+    ProposalId, Quota, QuotaLookup, RegisterPromise, RegisterReply, RegisterRequest, Removal,
+    RoundEnd, ShardCore, ShardLimits, States, Transition, UnknownCause, Watched, WriteError,
+    WritePlan, WrittenVersion,
 };
 use actix::ArbiterHandle;
 use rand::Rng;
@@ -257,7 +257,7 @@ impl Shards {
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
-    ) -> Result<Vec<Receipt>, WriteError> {
+    ) -> Result<Vec<WrittenVersion>, WriteError> {
         self.count_client_request();
         self.admit_write(shard, ItemWrite::segments(&writes))
             .await?;
@@ -290,7 +290,7 @@ impl Shards {
         &self,
         parts: &[BatchPart],
         plan: WritePlan,
-    ) -> Vec<Result<Vec<Receipt>, WriteError>> {
+    ) -> Vec<Result<Vec<WrittenVersion>, WriteError>> {
         self.count_client_request();
         let fetches = parts
             .iter()

@@ -65,7 +65,7 @@ pub use serve::{Holds, MergeServer};
 pub use states::{ItemState, States};
 pub use tombstones::may_collect;
 pub use write::{
-    BatchPart, Condition, FailedCondition, FailureReason, ItemWrite, Receipt, WritePlan,
+    BatchPart, Condition, FailedCondition, FailureReason, ItemWrite, WritePlan, WrittenVersion,
     quota_charge,
 };
 

@@ -1,8 +1,8 @@
 //! The requests that wait in a shard's queue.
 
 use super::{
-    Acceptors, Changes, Event, ItemWrite, PollError, PollId, Receipt, RegisterReply,
-    RegisterRequest, Removal, States, UnknownCause, Watched, WriteError, WritePlan,
+    Acceptors, Changes, Event, ItemWrite, PollError, PollId, RegisterReply, RegisterRequest,
+    Removal, States, UnknownCause, Watched, WriteError, WritePlan, WrittenVersion,
 };
 use futures_util::task::AtomicWaker;
 use std::pin::Pin;
@@ -138,8 +138,8 @@ impl ShardRequest {
     }
 }
 
-/// Only a client's write that asked for receipts has any.
-pub(super) type WriteOutcome = Result<Vec<Receipt>, WriteError>;
+/// Only a client's write that asked for item versions has any.
+pub(super) type WriteOutcome = Result<Vec<WrittenVersion>, WriteError>;
 
 /// Where a shard sends the outcome of a request.
 #[derive(Debug)]

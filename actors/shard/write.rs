@@ -68,7 +68,7 @@ pub enum FailureReason {
 
 /// What a writer needs in order to write the same item again without reading it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Receipt {
+pub struct WrittenVersion {
     /// The context of a causality token. It covers the new value, and no value that the writer has
     /// not seen.
     pub context: Context,
@@ -96,8 +96,8 @@ pub struct WritePlan {
     pub layout: Layout,
     /// The caller's quota, if it has one. [`super::Shards`] adds the bucket's.
     pub quota: Option<Quota>,
-    /// Whether the answer has a [`Receipt`] for each write. Otherwise it has none.
-    pub wants_receipts: bool,
+    /// Whether the answer has a [`WrittenVersion`] for each write. Otherwise it has none.
+    pub wants_item_versions: bool,
     /// The cluster's time, by which writes judge expiring values. [`super::Shards`] fills it in.
     pub expiry_time: ClusterTime,
 }
@@ -159,12 +159,12 @@ impl ItemWrite {
         Ok(dot)
     }
 
-    /// The receipt for this write, given its dot and the state that [`ItemWrite::apply`] left.
+    /// The item version for this write, given its dot and the state that [`ItemWrite::apply`] left.
     ///
     /// Like the token of a read, it covers the earlier dots of the writer id too, unless one of
     /// them is a value that survived the write. A surviving tombstone may be covered, because it
     /// holds nothing that could be lost.
-    pub fn receipt(&self, dot: Dot, item: &Item<'_>) -> Receipt {
+    pub fn item_version(&self, dot: Dot, item: &Item<'_>) -> WrittenVersion {
         let covers_unseen_value = item.siblings().any(|(other, value)| {
             other.writer == dot.writer && other.time < dot.time && value.bytes().is_some()
         });
@@ -175,14 +175,14 @@ impl ItemWrite {
         };
 
         if item.sibling_count() == 1 {
-            return Receipt {
+            return WrittenVersion {
                 context,
                 etag: item.etag(),
             };
         }
         let mut alone = Item::empty();
         alone.write(dot, &Context::empty(), self.value.borrowed());
-        Receipt {
+        WrittenVersion {
             context,
             etag: alone.etag(),
         }
@@ -214,12 +214,12 @@ impl ItemWrite {
 }
 
 impl WritePlan {
-    /// A plan by `layout`, without a quota and without receipts.
+    /// A plan by `layout`, without a quota and without item versions.
     pub fn new(layout: Layout) -> WritePlan {
         WritePlan {
             layout,
             quota: None,
-            wants_receipts: false,
+            wants_item_versions: false,
             expiry_time: ClusterTime::default(),
         }
     }

@@ -10,7 +10,7 @@ use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, JobKey, OperationResult, RequeueReason,
 };
 use troupe_shard::{
-    FailedCondition, FailureReason, ItemWrite, Quota, Receipt, ShardLimits, WriteError,
+    FailedCondition, FailureReason, ItemWrite, Quota, ShardLimits, WriteError, WrittenVersion,
     quota_charge,
 };
 use troupe_store::totals::Growth;
@@ -176,7 +176,7 @@ impl Applier {
                 let limits = self.limits;
                 let now = self.now.cluster;
                 let dot = write.apply(&mut new, &limits, now, |context, _| self.mint(context))?;
-                result.receipt = write.receipt(dot, &new);
+                result.item_version = write.item_version(dot, &new);
                 result.expiry = last_expiry(&new);
                 news.insert(key.clone(), new.into_owned());
                 return Ok(result);
@@ -246,12 +246,12 @@ impl Applier {
         } else {
             self.shown(described)
         };
-        let receipt = Receipt {
+        let item_version = WrittenVersion {
             context: shown.token_context(),
             etag: shown.etag(),
         };
         Ok(OperationResult {
-            receipt,
+            item_version,
             expiry: last_expiry(&shown),
             ..result
         })

@@ -58,7 +58,7 @@ fn racing<T: Send>(client: &Client, race: impl Fn(&Client, usize) -> T + Sync) -
 fn a_writer_overwrites_its_own_value_without_reading_it() {
     let node = shared_node();
     let client = node.client();
-    let pk = unique("receipts");
+    let pk = unique("versions");
     let first = client.put(&pk, "sk", None, "one").expect(204);
     assert_eq!(version(&first), version(&client.get(&pk, "sk")));
     let second = client

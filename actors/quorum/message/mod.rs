@@ -55,8 +55,8 @@ pub enum Message<'a> {
         /// The writes, in the client's order.
         #[serde(borrow)]
         writes: Vec<WireWrite<'a>>,
-        /// Whether the answer is to carry receipts.
-        wants_receipts: bool,
+        /// Whether the answer is to carry item versions.
+        wants_item_versions: bool,
         /// The quota of the client's key and prefix.
         quota: Option<Quota>,
     },

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
 use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_causality::{Context, Dot, ETag, Item, Value};
-use troupe_shard::{Condition, ItemWrite, Receipt};
+use troupe_shard::{Condition, ItemWrite, WrittenVersion};
 use troupe_store::outcomes::TransactionId;
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
@@ -40,7 +40,7 @@ fn the_bytes_of_requests_never_change() {
         &Message::Coordinate {
             version: 3,
             writes: vec![WireWrite::of(&one), WireWrite::of(&other)],
-            wants_receipts: true,
+            wants_item_versions: true,
             quota: None,
         },
         &format!("000302{bucket}02706b02736b01ac0205010176{bucket}02706b02736b00000100"),
@@ -224,14 +224,17 @@ fn the_bytes_of_answers_never_change() {
         bytes: -2,
         tombstone_bytes: 3,
     };
-    let receipts = vec![Receipt {
+    let item_versions = vec![WrittenVersion {
         context: Context::of(Dot {
             writer: WriterId(1),
             time: 2,
         }),
         etag: ETag(5),
     }];
-    let written = WriteAnswer(Ok(Written { growth, receipts }));
+    let written = WriteAnswer(Ok(Written {
+        growth,
+        item_versions,
+    }));
     assert_eq!(
         hex::encode(written.encode()),
         "00020306010101020500000000000000"
@@ -398,7 +401,7 @@ fn a_message_beyond_its_bounds_is_refused() {
     let nothing = Message::Coordinate {
         version: 1,
         writes: vec![],
-        wants_receipts: false,
+        wants_item_versions: false,
         quota: None,
     }
     .encode();
@@ -464,7 +467,7 @@ proptest! {
     fn a_write_arrives_as_it_was_sent(writers in proptest::collection::btree_map(any::<u64>(), any::<u64>(), 0..9), value: Option<Vec<u8>>) {
         let context = writers.into_iter().map(|(writer, time)| (WriterId(writer), time)).collect();
         let write = write(context, value.map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into())));
-        let bytes = Message::Coordinate { version: 1, writes: vec![WireWrite::of(&write)], wants_receipts: false, quota: None }.encode();
+        let bytes = Message::Coordinate { version: 1, writes: vec![WireWrite::of(&write)], wants_item_versions: false, quota: None }.encode();
         let Ok(Message::Coordinate { writes, .. }) = Message::decode(&bytes) else { panic!() };
         prop_assert_eq!(WireWrite::open_all(writes), Ok((write.partition.shard(), vec![write])));
     }

@@ -11,7 +11,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, Partition, SortKey};
 use troupe_base::limits::JOB_QUOTA_FACTOR;
 use troupe_causality::{Context, Expiry, Value};
-use troupe_shard::{Condition, Quota, Receipt, Verdict, WriteError};
+use troupe_shard::{Condition, Quota, Verdict, WriteError, WrittenVersion};
 use troupe_store::outcomes::TransactionId;
 use troupe_store::range::KeyRange;
 
@@ -145,7 +145,7 @@ pub struct OperationResult {
     /// Whether the item had a value before the operation.
     pub existed: bool,
     /// The item's tag and the context of its causality token, after the operation.
-    pub receipt: Receipt,
+    pub item_version: WrittenVersion,
     /// When the item's last value expires, after the operation.
     pub expiry: Option<Expiry>,
     /// The result of [`ItemAction::Add`].

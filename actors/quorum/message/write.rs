@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! write   bucket[32] ‖ partition key ‖ sort key ‖ context [(writer, time)] ‖ 0 | 1 len bytes
-//! answer  0 ‖ items ‖ bytes ‖ receipts [(context, etag[8])] | 1 ‖ WriteError
+//! answer  0 ‖ items ‖ bytes ‖ item versions [(context, etag[8])] | 1 ‖ WriteError
 //! ```
 
 use super::MessageError;
@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::TOKEN_WRITERS_MAX;
 use troupe_causality::{Context, Value};
-use troupe_shard::{ItemWrite, Receipt, WriteError};
+use troupe_shard::{ItemWrite, WriteError, WrittenVersion};
 use troupe_store::totals::Growth;
 
 /// The wire form of an [`ItemWrite`].
@@ -86,5 +86,5 @@ pub struct Written {
     /// How much of the bucket's quota they need. Zero unless it was a dry run.
     pub growth: Growth,
     /// One for each write, in their order, if they were asked for.
-    pub receipts: Vec<Receipt>,
+    pub item_versions: Vec<WrittenVersion>,
 }

@@ -22,7 +22,9 @@ use std::time::Duration;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::COORDINATE_TIMEOUT_S;
 use troupe_control::layout::{Layout, LayoutLag};
-use troupe_shard::{BatchPart, ItemWrite, Quota, Receipt, UnknownCause, WriteError, WritePlan};
+use troupe_shard::{
+    BatchPart, ItemWrite, Quota, UnknownCause, WriteError, WritePlan, WrittenVersion,
+};
 use troupe_store::totals::Growth;
 use troupe_transport::RequestError;
 
@@ -30,7 +32,7 @@ use troupe_transport::RequestError;
 #[derive(Clone, Copy, Debug)]
 pub enum WriteMode {
     Commit {
-        wants_receipts: bool,
+        wants_item_versions: bool,
     },
     /// Store nothing, and report whether the write would be refused and how much of the quota it
     /// needs.
@@ -51,14 +53,14 @@ impl Writer<'_> {
         layout: &Layout,
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
-    ) -> Result<Vec<Receipt>, WriteError> {
+    ) -> Result<Vec<WrittenVersion>, WriteError> {
         let mode = WriteMode::Commit {
-            wants_receipts: true,
+            wants_item_versions: true,
         };
         Ok(self
             .coordinate(layout, BatchPart { shard, writes }, mode, None)
             .await?
-            .receipts)
+            .item_versions)
     }
 
     /// Writes each part of one client's batch as [`Writer::write`] does. Returns the outcomes in
@@ -70,12 +72,14 @@ impl Writer<'_> {
         &self,
         layout: &Layout,
         parts: Vec<BatchPart>,
-        wants_receipts: bool,
-    ) -> Vec<Result<Vec<Receipt>, WriteError>> {
+        wants_item_versions: bool,
+    ) -> Vec<Result<Vec<WrittenVersion>, WriteError>> {
         let commit = async |at: usize, part, refusal| {
-            let mode = WriteMode::Commit { wants_receipts };
+            let mode = WriteMode::Commit {
+                wants_item_versions,
+            };
             let written = self.coordinate(layout, part, mode, refusal).await;
-            (at, written.map(|written| written.receipts))
+            (at, written.map(|written| written.item_versions))
         };
 
         let (here, elsewhere): (Vec<_>, Vec<_>) = parts
@@ -84,7 +88,7 @@ impl Writer<'_> {
             .partition(|(_, part)| self.is_first_coordinator(layout, part));
         let (places, here): (Vec<usize>, Vec<BatchPart>) = here.into_iter().unzip();
         let plan = WritePlan {
-            wants_receipts,
+            wants_item_versions,
             quota: self.quota,
             ..WritePlan::new(layout.clone())
         };
@@ -102,7 +106,7 @@ impl Writer<'_> {
         let mut retries = Vec::new();
         for ((outcome, part), at) in written.into_iter().zip(here).zip(places) {
             match outcome {
-                Ok(receipts) => outcomes.push((at, Ok(receipts))),
+                Ok(item_versions) => outcomes.push((at, Ok(item_versions))),
                 Err(error) => retries.push(commit(at, part, Some(error))),
             }
         }
@@ -230,10 +234,12 @@ impl Writer<'_> {
         let writes = part.writes.iter().map(WireWrite::of).collect();
         let quota = self.quota;
         let message = match mode {
-            WriteMode::Commit { wants_receipts } => Message::Coordinate {
+            WriteMode::Commit {
+                wants_item_versions,
+            } => Message::Coordinate {
                 version,
                 writes,
-                wants_receipts,
+                wants_item_versions,
                 quota,
             },
             WriteMode::DryRun => Message::Check {
@@ -267,11 +273,13 @@ impl Writer<'_> {
         plan.quota = self.quota;
 
         match mode {
-            WriteMode::Commit { wants_receipts } => {
-                plan.wants_receipts = wants_receipts;
-                let receipts = self.router.shards().write(shard, writes, plan).await?;
+            WriteMode::Commit {
+                wants_item_versions,
+            } => {
+                plan.wants_item_versions = wants_item_versions;
+                let item_versions = self.router.shards().write(shard, writes, plan).await?;
                 Ok(Written {
-                    receipts,
+                    item_versions,
                     ..Written::default()
                 })
             }

@@ -1,4 +1,4 @@
-//! The receipts of writes, and writes that repeat a value.
+//! The item versions of writes, and writes that repeat a value.
 
 use super::writes::item_write;
 use super::*;
@@ -6,20 +6,20 @@ use proptest::prelude::*;
 use troupe_base::ids::WriterId;
 
 #[test]
-fn receipts_come_in_the_order_of_the_client_and_only_on_request() {
+fn item_versions_come_in_the_order_of_the_client_and_only_on_request() {
     let writes = ["b", "a", "b"].map(|key| item_write(key, &Context::empty(), b"v"));
-    let times = |wants_receipts| {
+    let times = |wants_item_versions| {
         let plan = WritePlan {
-            wants_receipts,
+            wants_item_versions,
             ..sole_plan()
         };
-        let receipts = shard()
+        let item_versions = shard()
             .stage(NOW, &writes, plan, &mut |_| Ok(None))
             .unwrap()
-            .take_receipts();
-        receipts
+            .take_item_versions();
+        item_versions
             .iter()
-            .flat_map(|receipt| receipt.context.dots())
+            .flat_map(|item_version| item_version.context.dots())
             .map(|dot| dot.time)
             .collect::<Vec<_>>()
     };
@@ -31,7 +31,7 @@ proptest! {
     /// Each step is a client, the writer id that coordinates it, whether it reads first, and
     /// whether it deletes.
     #[test]
-    fn a_receipt_covers_the_new_value_and_no_value_of_another_writer(
+    fn an_item_version_covers_the_new_value_and_no_value_of_another_writer(
         steps in proptest::collection::vec((0..3_usize, 0..2_u64, any::<bool>(), any::<bool>()), 1..12),
     ) {
         let writes: Vec<ItemWrite> = steps.iter().map(|_| item_write("k", &Context::empty(), b"v")).collect();
@@ -44,17 +44,17 @@ proptest! {
             let mut new = item.clone();
             let mint = |_: &Context, _: &Item<'_>| Dot { writer: WriterId(writer), time };
             let dot = write.apply(&mut new, &ShardLimits::default(), NOW.into(), mint).unwrap();
-            let receipt = write.receipt(dot, &new);
+            let item_version = write.item_version(dot, &new);
             let others: Vec<Dot> =
                 new.siblings().filter(|(other, value)| *other != dot && value.bytes().is_some()).map(|(dot, _)| dot).collect();
-            prop_assert!(others.iter().all(|other| !receipt.context.covers(*other)));
-            prop_assert!(receipt.context.covers(dot));
+            prop_assert!(others.iter().all(|other| !item_version.context.covers(*other)));
+            prop_assert!(item_version.context.covers(dot));
             if new.sibling_count() == 1 {
-                prop_assert_eq!((&receipt.context, receipt.etag), (&new.token_context(), new.etag()));
+                prop_assert_eq!((&item_version.context, item_version.etag), (&new.token_context(), new.etag()));
             } else if !others.is_empty() {
-                prop_assert_ne!(receipt.etag, new.etag());
+                prop_assert_ne!(item_version.etag, new.etag());
             }
-            tokens[client] = receipt.context;
+            tokens[client] = item_version.context;
             item = new.into_owned();
         }
     }

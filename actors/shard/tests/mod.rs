@@ -2,12 +2,12 @@
 
 mod bounds;
 mod clocks;
+mod item_versions;
 mod markers;
 mod merges;
 mod messages;
 mod peers;
 mod polls;
-mod receipts;
 mod running;
 mod writes;
 

@@ -93,7 +93,7 @@ fn write_to(partition: &str, key: &str, value: &[u8]) -> ItemWrite {
 fn enqueue(
     shards: &Shards,
     write: ItemWrite,
-) -> oneshot::Receiver<Result<Vec<Receipt>, WriteError>> {
+) -> oneshot::Receiver<Result<Vec<WrittenVersion>, WriteError>> {
     let (answer, answered) = oneshot::channel();
     let shard = write.partition.shard();
     let plan = sole_plan();
@@ -220,7 +220,7 @@ fn enqueue_as(
     user: &str,
     shards: &Shards,
     write: ItemWrite,
-) -> oneshot::Receiver<Result<Vec<Receipt>, WriteError>> {
+) -> oneshot::Receiver<Result<Vec<WrittenVersion>, WriteError>> {
     let account = Account::of_key([1; 12]).user("app", user);
     on_account(
         Some(account),

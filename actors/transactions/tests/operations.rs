@@ -83,10 +83,10 @@ fn a_deletion_writes_only_to_an_item_that_has_a_value_even_an_expired_one() {
 fn an_expired_value_has_a_tag_for_its_writer_and_none_for_a_reader() {
     let expired = || expiring("v", 1000);
     let (_, written) = apply(&[set("k", expired())], &[], None).unwrap();
-    assert_ne!(written.receipt.etag, ETag::ABSENT);
+    assert_ne!(written.item_version.etag, ETag::ABSENT);
 
     let (_, read) = apply(&[get("k")], &[("k", expired())], None).unwrap();
-    assert_eq!(read.receipt.etag, ETag::ABSENT);
+    assert_eq!(read.item_version.etag, ETag::ABSENT);
 }
 
 #[test]

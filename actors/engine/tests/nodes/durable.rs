@@ -126,7 +126,7 @@ fn shown_items<'a>(
             let shown = results.iter().enumerate().map(|(at, result)| {
                 let named = || &transaction.operations()[at].sort_key;
                 let sort_key = result.sort_key.as_ref().unwrap_or_else(named);
-                (sort_key.as_str(), &result.receipt.context)
+                (sort_key.as_str(), &result.item_version.context)
             });
             shown.collect()
         }

@@ -161,7 +161,7 @@ fn one_of_many_racers_through_all_nodes_creates_the_item_and_the_others_learn_it
         );
         for outcome in outcomes {
             match outcome {
-                Ok(results) => assert_eq!(results[0].receipt.etag, item.etag()),
+                Ok(results) => assert_eq!(results[0].item_version.etag, item.etag()),
                 Err(WriteError::ConditionFailed(failed)) => assert_eq!(failed[0].etag, item.etag()),
                 Err(error) => panic!("{error}"),
             }

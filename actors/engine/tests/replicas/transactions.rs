@@ -227,7 +227,11 @@ fn a_touch_keeps_all_siblings_a_set_replaces_them_and_neither_a_touch_nor_a_dele
             ["a", "b"]
         );
         cluster
-            .apply(write_if("k", Condition::Matches(touched.receipt.etag), "c"))
+            .apply(write_if(
+                "k",
+                Condition::Matches(touched.item_version.etag),
+                "c",
+            ))
             .await;
         assert_eq!(cluster.apply(get("k")).await.values, [value("c")]);
     });

@@ -299,11 +299,11 @@ async fn save(cluster: &Cluster, at: usize, context: Context, text: String) -> C
         context,
         value: Value::Bytes(text.into_bytes().into()),
     };
-    let receipts = cluster.nodes[at]
+    let item_versions = cluster.nodes[at]
         .replicas
         .write(&cluster.layout, shard, Arc::new(vec![write]))
         .await;
-    receipts.expect("a quorum stores it").remove(0).context
+    item_versions.expect("a quorum stores it").remove(0).context
 }
 
 /// Nodes 1 and 2 have no link, so each coordinates saves whose predecessor it has not received, and

@@ -27,7 +27,7 @@ use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::{Context, Expiry, TokenKey, Value};
 use troupe_quorum::message::transaction::{ItemAction, ItemOperation, Transaction};
 use troupe_replication::quota::WriteDemand;
-use troupe_shard::{BatchPart, Condition, ItemWrite, Receipt, WriteError};
+use troupe_shard::{BatchPart, Condition, ItemWrite, WriteError, WrittenVersion};
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let tokens = request.control.token_key.clone();
@@ -95,12 +95,12 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             let is_batch = running.is_some();
             let write = async move {
                 let _admitted = admitted;
-                let receipts =
+                let item_versions =
                     outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?;
                 if running.is_some_and(|batch| replicas.was_cut_off(&batch)) {
                     return Err(ApiError::BatchCutOff);
                 }
-                Ok(receipts)
+                Ok(item_versions)
             };
             if is_batch {
                 despite_hang_up(write)
@@ -110,13 +110,13 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
                 write.await
             }
         };
-        let receipts = quotas::end_reservation(room, written.await)?;
+        let item_versions = quotas::end_reservation(room, written.await)?;
 
         if !wants_tokens {
             return Ok(HttpResponse::NoContent().finish());
         }
-        // Only a faulty peer sends too few receipts.
-        let body = versions(&order, &answered, &receipts, &tokens)
+        // Only a faulty peer sends too few item versions.
+        let body = versions(&order, &answered, &item_versions, &tokens)
             .await
             .ok_or(ApiError::PartlyWritten)?;
         Ok(json_ok(body))
@@ -156,7 +156,7 @@ fn serve_conditional(
             &mut body,
             transaction.operations().iter().zip(results),
             |out, (operation, result)| {
-                let Receipt { context, etag } = result.receipt;
+                let WrittenVersion { context, etag } = result.item_version;
                 out.push(b'{');
                 ItemVersion::seal(
                     transaction.partition.hash,
@@ -336,17 +336,17 @@ fn check_conditional(items: &[InsertItem<'_>]) -> Result<(), ApiError> {
     }
 }
 
-/// `[{"ct":…,"etag":…},…]` in the client's order. `receipts` has a list for each of `parts`. `None`
-/// if one is too short.
+/// `[{"ct":…,"etag":…},…]` in the client's order. `item_versions` has a list for each of `parts`.
+/// `None` if one is too short.
 async fn versions(
     order: &[ShardIndex],
     parts: &[BatchPart],
-    receipts: &[Vec<Receipt>],
+    item_versions: &[Vec<WrittenVersion>],
     tokens: &TokenKey,
 ) -> Option<Vec<u8>> {
-    let parts = parts.iter().zip(receipts);
+    let parts = parts.iter().zip(item_versions);
     let mut by_shard: BTreeMap<_, _> = parts
-        .map(|(part, receipts)| (part.shard, part.writes.iter().zip(receipts)))
+        .map(|(part, item_versions)| (part.shard, part.writes.iter().zip(item_versions)))
         .collect();
 
     let mut out = vec![b'['];
@@ -354,7 +354,7 @@ async fn versions(
         if at > 0 && at.is_multiple_of(PAGE_ITEMS_MAX) {
             tokio::task::yield_now().await;
         }
-        let (write, Receipt { context, etag }) = by_shard.get_mut(shard)?.next()?;
+        let (write, WrittenVersion { context, etag }) = by_shard.get_mut(shard)?.next()?;
         out.extend_from_slice(if at > 0 { b",{" } else { b"{" });
         ItemVersion::seal(
             write.partition.hash,
@@ -372,14 +372,14 @@ async fn versions(
 
 /// One answer for all parts: an error that says "nothing was stored" is only true if no part was.
 fn outcome_of_parts(
-    parts: Vec<Result<Vec<Receipt>, WriteError>>,
-) -> Result<Vec<Vec<Receipt>>, ApiError> {
+    parts: Vec<Result<Vec<WrittenVersion>, WriteError>>,
+) -> Result<Vec<Vec<WrittenVersion>>, ApiError> {
     let is_stored_nowhere = parts.iter().all(|part| {
         part.as_ref()
             .is_err_and(WriteError::is_certainly_not_stored)
     });
-    let receipts: Result<_, WriteError> = parts.into_iter().collect();
-    receipts.map_err(|error| {
+    let item_versions: Result<_, WriteError> = parts.into_iter().collect();
+    item_versions.map_err(|error| {
         if is_stored_nowhere {
             error.into()
         } else {
@@ -446,13 +446,13 @@ mod tests {
                 writes: Arc::new(writes),
             })
             .collect();
-        let receipt = |_| Receipt {
+        let item_version = |_| WrittenVersion {
             context: Context::empty(),
             etag: Item::empty().etag(),
         };
-        let receipts = [order.iter().map(receipt).collect::<Vec<_>>()];
+        let item_versions = [order.iter().map(item_version).collect::<Vec<_>>()];
         let tokens = TokenKey::new(&[1; 32]);
-        let mut sealed = std::pin::pin!(versions(&order, &parts, &receipts, &tokens));
+        let mut sealed = std::pin::pin!(versions(&order, &parts, &item_versions, &tokens));
         let mut polls = 0;
         let counted = std::future::poll_fn(|cx| {
             polls += 1;

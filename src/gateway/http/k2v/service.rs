@@ -34,7 +34,7 @@ use troupe_control::{Control, ControlSnapshot};
 use troupe_quorum::ReadError;
 use troupe_replication::quota::WriteDemand;
 use troupe_replication::{BucketOrigin, Replicas};
-use troupe_shard::{Condition, ItemWrite, Receipt, UnknownCause, WriteError};
+use troupe_shard::{Condition, ItemWrite, UnknownCause, WriteError, WrittenVersion};
 
 /// The type of every answer that is not raw bytes. Clients compare it by equality.
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -298,10 +298,10 @@ impl Service {
                 .within(room.as_ref())
                 .write(&layout, shard, Arc::clone(&writes))
                 .await;
-            let receipts = quotas::end_reservation(room, written.map_err(ApiError::from))?;
+            let item_versions = quotas::end_reservation(room, written.map_err(ApiError::from))?;
 
-            // Only a faulty peer sends no receipt.
-            let Receipt { context, etag } = receipts
+            // Only a faulty peer sends no item version.
+            let WrittenVersion { context, etag } = item_versions
                 .first()
                 .ok_or(WriteError::Unknown(UnknownCause::Remote))?;
             let version = ItemVersion::seal(
@@ -363,7 +363,7 @@ impl Service {
             };
             match transactor.run(&mut transaction).await {
                 Ok((results, _)) => {
-                    let Receipt { context, etag } = &results[0].receipt;
+                    let WrittenVersion { context, etag } = &results[0].item_version;
                     Ok(version(context, *etag)
                         .response(StatusCode::NO_CONTENT)
                         .finish())

@@ -26,7 +26,7 @@ use troupe_causality::{TokenKey, Value};
 use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, JobKey, OperationResult, RequeueReason, Transaction,
 };
-use troupe_shard::Receipt;
+use troupe_shard::WrittenVersion;
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     // The holder of the URL could otherwise read and replace the whole partition.
@@ -351,7 +351,7 @@ fn answer(
             out.extend_from_slice(br#"{"sk":"#);
             push_string(out, sort_key.as_str());
             if shows_items {
-                let Receipt { context, etag } = &result.receipt;
+                let WrittenVersion { context, etag } = &result.item_version;
                 out.push(b',');
                 ItemVersion::seal(transaction.partition.hash, sort_key, context, *etag, tokens)
                     .push_fields(out);

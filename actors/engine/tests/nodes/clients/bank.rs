@@ -121,12 +121,12 @@ pub(super) async fn transfer(client: &Client, ledger: usize) -> Served {
         max: None,
         expiry: None,
     };
-    // The receipt fits through no narrow link.
-    let receipt = ItemAction::Set(Value::Bytes(vec![0; 1500].into()));
+    // The attachment fits through no narrow link.
+    let attachment = ItemAction::Set(Value::Bytes(vec![0; 1500].into()));
     let body = TransactionBody::Operations(vec![
         operation("balance", add(1)),
         operation("debt", add(-1)),
-        operation("receipt", receipt),
+        operation("attachment", attachment),
     ]);
 
     bank.borrow_mut()

@@ -59,7 +59,7 @@ async fn read(client: &Client) -> Served<(u64, Condition)> {
 
     let mut counter = run.oracles.counter.borrow_mut();
     counter.least = counter.least.max(number);
-    Ok((number, Condition::Matches(results[0].receipt.etag)))
+    Ok((number, Condition::Matches(results[0].item_version.etag)))
 }
 
 async fn swap(client: &Client, number: u64, condition: Condition) -> Served {
