@@ -81,18 +81,19 @@ pub fn prune<'a>(
             };
             let (mut pruned, old, needed) = mark(repository, cutoff, thin_day, running).await?;
 
-            let mut receipts = Vec::new();
+            let mut commit_markers = Vec::new();
             let mut unneeded = Vec::new();
             let mut objects = stream::iter(runs)
                 .flat_map(|run| repository.objects(&format!("runs/{run}")))
                 .chain(repository.objects("items"))
-                .chain(repository.objects("receipts"));
+                .chain(repository.objects("committed"));
             while let Some((name, bytes)) = objects.try_next().await? {
-                let is_of_old = matches!(name, Name::Receipt(of) if old.binary_search(&Name::Manifest(of)).is_ok());
+                let is_old = |manifest| old.binary_search(&Name::Manifest(manifest)).is_ok();
+                let is_of_old = matches!(name, Name::CommitMarker(of) if is_old(of));
                 if is_of_old || !needed.includes(name, cutoff) {
                     pruned.deleted_bytes += bytes;
-                    if let Name::Receipt(_) = name {
-                        receipts.push(name);
+                    if let Name::CommitMarker(_) = name {
+                        commit_markers.push(name);
                     } else {
                         unneeded.push(name);
                     }
@@ -105,9 +106,9 @@ pub fn prune<'a>(
                 repository.check_complete(newest).await?;
             }
 
-            // In this order, an interruption leaves no receipt without its manifest, and no
+            // In this order, an interruption leaves no commit marker without its manifest, and no
             // manifest without its objects.
-            let steps = [receipts, old, unneeded];
+            let steps = [commit_markers, old, unneeded];
             meter.begin(
                 "Deleting objects",
                 steps.iter().map(|names| names.len() as u64).sum(),
@@ -354,7 +355,7 @@ impl Needed {
                     .any(|(_, end)| number < *end)
                     || is_ahead(run, number, &next)
             }
-            Name::Receipt(manifest) => {
+            Name::CommitMarker(manifest) => {
                 !cutoff.covers(manifest) || self.old_manifests.contains(&manifest)
             }
             Name::Repository | Name::Fork | Name::Manifest(_) => true,

@@ -147,7 +147,7 @@ impl Verifier<'_> {
     async fn read_all(&mut self, meter: &Meter) -> Result<(), BackupError> {
         let repository = self.repository;
         let objects = || {
-            stream::iter(["manifests", "receipts", "runs", "items"])
+            stream::iter(["manifests", "committed", "runs", "items"])
                 .flat_map(|folder| repository.objects(folder))
         };
         meter.begin(
@@ -219,7 +219,7 @@ impl Verifier<'_> {
         if faults.is_empty() {
             self.result.newest_intact.get_or_insert(time);
         } else if !self.repository.has(Name::Manifest(manifest)).await?
-            && !self.repository.has(Name::Receipt(manifest)).await?
+            && !self.repository.has(Name::CommitMarker(manifest)).await?
         {
             // A prune has deleted both since the listing.
             return Ok(());

@@ -647,7 +647,7 @@ impl RunState<'_> {
         }
     }
 
-    /// Has the cluster note the backup, and then writes its manifest and its receipt.
+    /// Has the cluster note the backup, and then writes its manifest and its commit marker.
     async fn publish(
         &mut self,
         manifest: Manifest,
@@ -688,7 +688,10 @@ impl RunState<'_> {
         if let Err(error) = leases.check().and(present) {
             return leases.repository.delete(&[name]).await.and(Err(error));
         }
-        leases.repository.put(Name::Receipt(manifest), &()).await
+        leases
+            .repository
+            .put(Name::CommitMarker(manifest), &())
+            .await
     }
 
     /// The urgent ones come first. All buckets are scanned when a day begins, so that one backup a

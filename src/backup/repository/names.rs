@@ -7,7 +7,7 @@
 //! runs/RUN/BUCKET/changes-N                             [Record], in the order in which they were read
 //! runs/RUN/catalog-N, runs/RUN/contents-N               a Catalog, and the Contents that belong to it
 //! manifests/GENERATION-HOUR/UNTIL-TIME-RUN-ORDINAL-…    a ManifestBody; the name has the fields of Manifest
-//! receipts/…                                            nothing: the manifest of the same name was written
+//! committed/…                                           nothing: the manifest of the same name was written
 //! ```
 //!
 //! A *backup run* is one `backup create`, or a continuous backup for as long as one node makes it.
@@ -39,7 +39,7 @@ pub(crate) enum Name {
     Manifest(Manifest),
     /// Written after its manifest and deleted before it, so that a lost manifest is noticed. No
     /// restore needs it.
-    Receipt(Manifest),
+    CommitMarker(Manifest),
 }
 
 /// The first half of a SHA-256.
@@ -252,8 +252,8 @@ impl Name {
                     contents: contents.parse().ok()?,
                     changes: changes.parse().ok()?,
                 };
-                if folder == "receipts" {
-                    Name::Receipt(manifest)
+                if folder == "committed" {
+                    Name::CommitMarker(manifest)
                 } else {
                     Name::Manifest(manifest)
                 }
@@ -278,7 +278,7 @@ impl fmt::Display for Name {
             Name::Catalog(run, number) => write!(f, "runs/{run}/catalog-{number}"),
             Name::Contents(run, number) => write!(f, "runs/{run}/contents-{number}"),
             Name::Manifest(manifest) => write!(f, "manifests/{manifest}"),
-            Name::Receipt(manifest) => write!(f, "receipts/{manifest}"),
+            Name::CommitMarker(manifest) => write!(f, "committed/{manifest}"),
         }
     }
 }

@@ -82,11 +82,11 @@ impl Repository {
         self.named_in(&["manifests"], PointInTime::END)
     }
 
-    /// The backups that `until` covers, the newest first, with those of which only the receipt is
-    /// left: a restore must not pass over them silently. A time that is exactly that of a backup
-    /// names it, so that one leads.
+    /// The backups that `until` covers, the newest first, with those of which only the commit
+    /// marker is left: a restore must not pass over them silently. A time that is exactly that of a
+    /// backup names it, so that one leads.
     pub(crate) fn written_manifests(&self, until: PointInTime) -> ManifestStream<'_> {
-        self.named_in(&["manifests", "receipts"], until)
+        self.named_in(&["manifests", "committed"], until)
     }
 
     /// The first of [`Repository::written_manifests`].
@@ -169,7 +169,7 @@ impl ManifestListing<'_> {
                     .repository
                     .objects(&format!("{folder}/{generation}-{hour}"));
                 while let Some((name, _)) = names.try_next().await? {
-                    if let Name::Manifest(manifest) | Name::Receipt(manifest) = name
+                    if let Name::Manifest(manifest) | Name::CommitMarker(manifest) = name
                         && self.until.covers(manifest)
                     {
                         self.listed

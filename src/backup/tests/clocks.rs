@@ -250,7 +250,7 @@ async fn a_run_overtakes_a_backup_from_the_future_that_was_put_between_its_own()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backup_follows_one_of_which_only_the_receipt_is_left() {
+async fn a_backup_follows_one_of_which_only_the_commit_marker_is_left() {
     let world = backed_up_at(&[YEAR]).await;
     let lost = Name::Manifest(newest(&world).await);
     world.repository.delete(&[lost]).await.unwrap();

@@ -219,7 +219,7 @@ async fn no_backup_is_added_to_a_disk_that_lacks_what_it_needs() {
         };
         tokio::select! { () = swap => {}, _ = join(run, write) => {} }
         let found = world.verify().await;
-        // A swap can part a manifest from its receipt.
+        // A swap can part a manifest from its commit marker.
         let is_sound = found
             .faults
             .iter()

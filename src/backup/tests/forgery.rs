@@ -128,7 +128,7 @@ async fn an_old_backup_that_is_dated_anew_is_neither_restored_nor_fresh_nor_cont
         time: BackupTime::now(),
         ..old
     };
-    for name in [Name::Manifest, Name::Receipt] {
+    for name in [Name::Manifest, Name::CommitMarker] {
         forge(&world, name(redated), &read(&world, name(old)).await).await;
     }
     let found = world.verify().await;

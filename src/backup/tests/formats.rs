@@ -284,11 +284,11 @@ proptest! {
         let time = BackupTime(time >> 20);
         let run = RunId(run);
         let manifest = Manifest { generation, complete_until: BackupTime(time.0 / 2), time, run, ordinal, contents, changes };
-        let receipt = Name::Receipt(manifest);
+        let commit_marker = Name::CommitMarker(manifest);
         let manifest = Name::Manifest(manifest);
         let items = Name::Items(ObjectId::of(&content));
         let repository = repository(None, None);
-        for name in [manifest, receipt, items, Name::Changes(run, BUCKET, changes), Name::Catalog(run, contents), Name::Contents(run, contents)] {
+        for name in [manifest, commit_marker, items, Name::Changes(run, BUCKET, changes), Name::Catalog(run, contents), Name::Contents(run, contents)] {
             prop_assert_eq!(Name::parse(&name.to_string()), Some(name));
             prop_assert_eq!(&repository.unpack(name, &repository.pack(name, &content, None).unwrap()).unwrap(), &content);
         }

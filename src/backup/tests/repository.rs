@@ -58,7 +58,7 @@ async fn verify_names_each_damaged_or_missing_object_and_every_backup_that_canno
     let paths = world.paths().await;
     assert!(times.len() > 2 && paths.iter().any(|path| path.as_ref().contains("changes")));
     for (path, is_damaged) in paths.iter().flat_map(|path| [(path, true), (path, false)]) {
-        if !is_damaged && path.as_ref().starts_with("receipts") {
+        if !is_damaged && path.as_ref().starts_with("committed") {
             continue;
         }
         let intact = world.store.get(path).await.unwrap().bytes().await.unwrap();
@@ -130,7 +130,7 @@ async fn a_backup_that_is_lost_as_a_whole_is_reported_until_it_is_old_enough_to_
             .paths()
             .await
             .iter()
-            .filter(|path| path.as_ref().starts_with("receipts"))
+            .filter(|path| path.as_ref().starts_with("committed"))
             .count(),
         1
     );
