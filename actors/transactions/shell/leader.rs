@@ -181,6 +181,7 @@ impl Leader {
     ) -> Result<(Vec<RequestOutcome>, Settlement), WriteError> {
         let now_ms = self.queues.now_ms();
         let mut term = self.term.unwrap_or_default();
+        self.pace.forget_old_waits(now_ms);
         if now_ms > self.pace.ended_ms + self.pace.takeover_ms() {
             term = term.after_idling();
         }

@@ -27,7 +27,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{Partition, ShardIndex};
 use troupe_base::limits::{
-    JOB_TIME_SETBACK_MS_MAX, STALL_CHECK_MS, TAKEOVER_MS_MAX, TAKEOVER_PHASES,
+    JOB_TIME_SETBACK_MS_MAX, PROBATION_S, STALL_CHECK_MS, TAKEOVER_MS_MAX, TAKEOVER_PHASES,
 };
 use troupe_base::lock;
 use troupe_base::request_context::{CorrelationIds, RequestOrigin};
@@ -69,6 +69,14 @@ impl Pace {
     fn note(&mut self, wait_ms: u64) {
         self.waits_ms.rotate_right(1);
         self.waits_ms[0] = u16::try_from(wait_ms).unwrap_or(u16::MAX);
+    }
+
+    /// Forgets the waits if the leader has been idle for as long as a probation. They may be from a
+    /// fault that has healed, and would have it pause for seconds when it returns.
+    fn forget_old_waits(&mut self, now_ms: u64) {
+        if now_ms >= self.ended_ms + PROBATION_S[0] * 1000 {
+            self.waits_ms = Default::default();
+        }
     }
 
     /// How long another leader needs for its first group. The longest wait is left out, because a
@@ -353,5 +361,26 @@ fn submit(
 async fn wait_while(end: Instant, holds: impl Fn() -> bool) {
     while Instant::now() < end && holds() {
         sleep_until(end.min(Instant::now() + Duration::from_millis(STALL_CHECK_MS))).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a leader whose disk had recovered met its substitute, and paused for seconds.
+    #[test]
+    fn a_leader_that_returns_from_probation_does_not_go_by_its_slow_commits() {
+        let mut pace = Pace {
+            ended_ms: 5000,
+            ..Pace::default()
+        };
+        pace.note(800);
+        pace.note(800);
+
+        pace.forget_old_waits(6000);
+        assert_eq!(pace.takeover_ms(), TAKEOVER_MS_MAX);
+        pace.forget_old_waits(5000 + PROBATION_S[0] * 1000);
+        assert_eq!(pace.takeover_ms(), 0);
     }
 }
