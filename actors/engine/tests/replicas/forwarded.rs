@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_quorum::message::Message;
 use troupe_quorum::message::transaction::RequestOutcome;
-use troupe_shard::{Condition, Transition, WriteError};
+use troupe_shard::{Condition, Transition, UnknownCause, WriteError};
 use troupe_store::CommitError;
 use troupe_test_engines::{Cluster, partition};
 use troupe_transport::{Subsystem, Transport};
@@ -245,5 +245,28 @@ fn a_relay_that_is_a_replica_saves_a_round_trip_too() {
             round_trips(&cluster, cut, key).await;
         }
         assert_eq!(round_trips(&cluster, cut, "relayed").await, 3);
+    });
+}
+
+#[test]
+fn a_relay_that_loses_the_leader_during_a_transaction_leaves_its_outcome_unknown() {
+    simulate(3, None, async |cluster| {
+        let [leader, relay, cut] = distant(&cluster).await;
+        let cut_from_leader = |at: usize| {
+            let [one, other] = [leader, at].map(|at| cluster.nodes[at].id);
+            cluster.network.sever(one, other);
+        };
+        cut_from_leader(cut);
+        for key in ["a", "b", "c"] {
+            round_trips(&cluster, cut, key).await;
+        }
+
+        // The leader has the request after 100 ms, and the relay accepts its offer after 150.
+        let fault = async {
+            sleep(Duration::from_millis(175)).await;
+            cut_from_leader(relay);
+        };
+        let (outcome, ()) = join(create(&cluster, cut, "key"), fault).await;
+        assert_eq!(outcome, Err(WriteError::Unknown(UnknownCause::Remote)));
     });
 }

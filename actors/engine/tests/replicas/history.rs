@@ -18,6 +18,7 @@ use troupe_shard::ShardLimits;
 use troupe_store::timelines::StoreProgress;
 use troupe_test_engines::{BUCKET, Cluster, partition, with_cluster, with_nodes, with_paused_time};
 
+const KEY: KeyId = KeyId::from_random([7; 12]);
 const GATEWAY: usize = 3;
 const PARTITIONS: [&str; 4] = ["a", "b", "c", "d"];
 const SETTLING: Duration = Duration::from_secs(2);
@@ -71,20 +72,46 @@ fn pages_that_were_read_ahead_are_read_again_if_their_replicas_may_have_gone_bac
     });
 }
 
+async fn create_key(cluster: &Cluster) {
+    let create = Command::CreateKey {
+        id: KEY,
+        secret: SecretKey::from_random([1; 32]),
+        name: "app".parse().expect("it is short"),
+        expires_ms: None,
+        may_create_buckets: false,
+        limits: Limits::default(),
+    };
+    let created = cluster.nodes[0].control.change(create).await;
+    created.expect("a majority");
+}
+
+fn all_revoked_up_to_ms(cluster: &Cluster) -> Option<u64> {
+    let control = cluster.nodes[0].control.snapshot();
+    let key = control.key_by_id(KEY).expect("it was created");
+    control.all_revoked_up_to_ms(key, wall_now())
+}
+
+#[test]
+fn a_copy_signs_users_out_only_if_all_other_replicas_are_fresh_copies_too() {
+    for (copies, signs_out) in [(2, false), (3, true)] {
+        with_cluster(async |cluster| {
+            create_key(&cluster).await;
+            let folder = tempfile::tempdir().expect("a temporary folder");
+            for node in &cluster.nodes[..copies] {
+                node.engine.review_copy(folder.path().to_owned());
+            }
+
+            sleep(Duration::from_secs(30)).await;
+            assert_eq!(all_revoked_up_to_ms(&cluster).is_some(), signs_out);
+        });
+    }
+}
+
 #[test]
 fn a_stamp_that_is_dated_in_the_future_signs_users_out_only_once() {
     with_cluster(async |cluster| {
         let node = &cluster.nodes[0];
-        let id = KeyId::from_random([7; 12]);
-        let create = Command::CreateKey {
-            id,
-            secret: SecretKey::from_random([1; 32]),
-            name: "app".parse().expect("it is short"),
-            expires_ms: None,
-            may_create_buckets: false,
-            limits: Limits::default(),
-        };
-        node.control.change(create).await.expect("a majority");
+        create_key(&cluster).await;
 
         let stamp = node.replicas.stamp(&partition("pk")).await;
         let mut stamp = stamp.expect("all nodes are up");
@@ -92,9 +119,7 @@ fn a_stamp_that_is_dated_in_the_future_signs_users_out_only_once() {
         let revoked_after_a_report = async || {
             node.replicas.router().history().report_rollback(&stamp);
             sleep(SETTLING).await;
-            let control = node.control.snapshot();
-            let key = control.key_by_id(id).expect("it was created");
-            control.all_revoked_up_to_ms(key, wall_now())
+            all_revoked_up_to_ms(&cluster)
         };
 
         let first = revoked_after_a_report().await;

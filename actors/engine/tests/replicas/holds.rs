@@ -175,6 +175,12 @@ fn a_hold_waits_for_the_transaction_of_a_client_that_has_hung_up() {
                 .decide(gateway, vec![write_if("first", Condition::Absent, "")])
                 .await
                 .expect("it is new");
+
+            // The first hold after a change of the links waits for every shard anyway.
+            let backup = &cluster.nodes[0].replicas;
+            assert!(backup.hold_batches(&ids, BUCKET, 1).await);
+            assert!(backup.release_batches(&ids, BUCKET, 1).await);
+
             cluster.nodes.iter().for_each(|node| node.disk.stall(stall));
             let operations = ["a", "b"]
                 .map(|key| write_if(key, Condition::Absent, "late"))
@@ -187,12 +193,7 @@ fn a_hold_waits_for_the_transaction_of_a_client_that_has_hung_up() {
                 .expect_err("the disks stall");
             drop(batch);
 
-            assert!(
-                cluster.nodes[0]
-                    .replicas
-                    .hold_batches(&ids, BUCKET, 1)
-                    .await
-            );
+            assert!(backup.hold_batches(&ids, BUCKET, 2).await);
             let is_stored = |key| (0..ids.len()).any(|at| !cluster.held(at, key).is_empty());
             let during_hold = ["a", "b"].map(is_stored);
             sleep(20 * stall).await;

@@ -63,6 +63,24 @@ fn partitions_on_which_replicas_differ_are_counted_over_what_they_hold_together(
 }
 
 #[test]
+fn a_partition_that_was_emptied_is_not_listed_although_a_stale_replica_has_it() {
+    with_cluster(async |cluster| {
+        let written = cluster.write(2, "key", Context::empty(), "v").await;
+        written.expect("all are up");
+        let item = cluster.item(2, "key").await.expect("all are up");
+
+        cluster.sever(2);
+        let deletion = cluster.write_to(0, "pk", "key", item.token_context(), Value::Tombstone);
+        deletion.await.expect("a majority is up");
+        cluster.reconnect(2);
+        cluster.sever(0);
+
+        assert_eq!(cluster.held(2, "key"), ["v"]);
+        assert_eq!(cluster.index(1).await.expect("a majority is up"), []);
+    });
+}
+
+#[test]
 fn an_index_without_a_majority_is_unavailable() {
     with_cluster(async |cluster| {
         cluster

@@ -3,6 +3,7 @@ use troupe_causality::{Context, Item, Value};
 use troupe_quorum::ReadError;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
+use troupe_store::CommitError;
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{partition, with_cluster, with_nodes};
 
@@ -33,6 +34,21 @@ fn a_read_repairs_a_replica_that_was_behind_before_it_answers() {
             cluster.values(0, "key").await.expect("nothing fails here"),
             ["new"]
         );
+    });
+}
+
+#[test]
+fn a_read_fails_if_the_disk_of_the_stale_replica_refuses_its_repair() {
+    with_cluster(async |cluster| {
+        cluster.sever(2);
+        cluster
+            .write_only_at(0, "key", Context::empty(), "new")
+            .await;
+        let stale = cluster.nodes[1].store.tree();
+        stale.fail(Some(CommitError::DiskFull));
+
+        let read = cluster.values(0, "key").await;
+        assert!(read.is_err(), "a later read could lack it: {read:?}");
     });
 }
 

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::clock::wall_now;
-use troupe_base::ids::PartitionKey;
+use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::{CUT_OFF_AFTER_MS, REVOCATION_REFRESH_MS};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_control::{ClockCorrections, Command, KeyId, Limits, Revocation, SecretKey};
@@ -68,6 +68,28 @@ fn a_revocation_wakes_the_requests_of_its_user_at_every_node_and_no_others() {
             );
         }
         assert_eq!(is_revoked(&other, 0), Some(false));
+    });
+}
+
+#[test]
+fn a_revocation_in_another_bucket_keeps_the_earlier_one() {
+    with_cluster(async |cluster| {
+        // This node has only the stored item to go by.
+        cluster.sever(3);
+        assert!(revoke(&cluster, 0, "", 5).await);
+        let other = Revocation {
+            key: KEY,
+            prefix: None,
+            bucket: BucketId([2; 32]),
+            aliases: [].into(),
+            date: ClockCorrections::default().date(3),
+        };
+        let revoked = cluster.nodes[1].replicas.revoke(other, None).await;
+        revoked.expect("all replicas are up");
+        cluster.reconnect(3);
+
+        let request = begin_request(&cluster, 3, "").await;
+        assert_eq!(is_revoked(&request, 5), Some(true));
     });
 }
 

@@ -146,6 +146,28 @@ async fn write_all(cluster: &Cluster, at: usize, value: &str) {
     assert_eq!(outcomes, vec![Ok(vec![]); PARTITIONS], "through {at}");
 }
 
+#[test]
+fn a_part_of_a_batch_whose_outcome_is_unknown_is_not_written_again() {
+    with_cluster(async |cluster| {
+        let coordinator = &cluster.nodes[0];
+        for peer in &cluster.nodes[1..3] {
+            cluster.network.lose(peer.id, coordinator.id);
+        }
+        let mut parts = batch("value");
+        parts.truncate(1);
+
+        let written = coordinator
+            .replicas
+            .write_all(&cluster.layout, parts, false);
+        let outcomes = written.await;
+        assert!(
+            matches!(outcomes[..], [Err(WriteError::Unknown(_))]),
+            "{outcomes:?}"
+        );
+        assert_eq!(cluster.held_of(0, "p0", "key").siblings().count(), 1);
+    });
+}
+
 /// Five nodes: each holds some shards of a batch, and others are written elsewhere.
 #[test]
 fn a_batch_over_many_shards_is_stored_through_every_node_also_while_one_is_away() {
