@@ -148,9 +148,8 @@ fn a_command_that_times_out_behind_a_slow_disk_blames_no_node() {
     );
 }
 
-/// Regression: the error named nodes that were up.
-#[test]
-fn a_command_that_times_out_behind_a_rival_blames_only_nodes_without_a_link() {
+/// A voter whose first Prepare has just been refused.
+fn outbid_proposer() -> Voter {
     let mut voter = Voter::new();
     let DecreeMessage::Prepare { number, ballot } = voter.command(photos()).request("Prepare")
     else {
@@ -162,6 +161,13 @@ fn a_command_that_times_out_behind_a_rival_blames_only_nodes_without_a_link() {
         promised: BALLOT,
     };
     voter.receive(1, ControlMessage::Decree(refusal));
+    voter
+}
+
+/// Regression: the error named nodes that were up.
+#[test]
+fn a_command_that_times_out_behind_a_rival_blames_only_nodes_without_a_link() {
+    let mut voter = outbid_proposer();
     voter.step(Event::Link {
         peer: node(2),
         is_up: false,
@@ -176,22 +182,8 @@ fn a_command_that_times_out_behind_a_rival_blames_only_nodes_without_a_link() {
 
 #[test]
 fn an_outbid_proposer_waits_for_the_next_tick() {
-    let mut voter = Voter::new();
-    let DecreeMessage::Prepare { number, ballot } = voter.command(photos()).request("Prepare")
-    else {
-        panic!()
-    };
-    let refusal = DecreeMessage::Refused {
-        number,
-        ballot,
-        promised: BALLOT,
-    };
-    assert_eq!(
-        voter
-            .receive(1, ControlMessage::Decree(refusal))
-            .told("Prepare"),
-        []
-    );
+    let mut voter = outbid_proposer();
+    assert_eq!(voter.told("Prepare"), []);
     assert!(
         matches!(voter.tick(1).request("Prepare"), DecreeMessage::Prepare { ballot, .. } if ballot > BALLOT)
     );
