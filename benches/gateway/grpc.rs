@@ -1,8 +1,7 @@
 //! Unary gRPC calls over HTTP/2 (RFC 9113).
 //!
 //! The requests are rendered before a measurement, and the answers are not decoded, as for the
-//! other protocols. A library would do both during it, on the cores that the server needs. Even the
-//! crate `h2` made etcd measurably slower.
+//! other protocols. A library would do both during it, on the cores that the server needs.
 
 use std::collections::HashMap;
 use std::io;
