@@ -27,6 +27,7 @@ import {
   SILENCE_MAX_MS,
   SURVEY_PAUSE_MAX_MS,
   TIMEOUT_SECONDS,
+  WAITED_MIN_MS,
   WATCH_SILENCE_MAX_MS,
 } from './limits.js'
 import { Line } from './line.js'
@@ -76,7 +77,12 @@ export class Caller {
     this.#traceparent = traceparent
   }
 
-  /** Makes a call, and parses its successful answer. */
+  /**
+   * Makes a call, and parses its successful answer.
+   *
+   * `call.cutShort` gives the result if renewable credentials end while the call waits for a change.
+   * A copy would wait anew, so the caller asks for the rest of its time instead.
+   */
   call(call, parse) {
     return this.#inLine(
       call,
@@ -206,6 +212,7 @@ export class Caller {
 
     for (;;) {
       let endpoint = this.#current
+      const beganAt = performance.now()
       // An upload on a slow link can look like a frozen node, so after a failure it gets its time.
       if (attempts.count || call.isSentOnce) {
         request.staysUntil = performance.now() + uploadMs(request)
@@ -230,6 +237,9 @@ export class Caller {
         }
 
         const isRenewable = ENDED_CREDENTIALS.includes(error.code) && this.dropCredentials()
+        const hasWaited = call.waitMs && performance.now() - beganAt >= WAITED_MIN_MS
+        if (isRenewable && hasWaited && call.cutShort && !attempts.unknown) return call.cutShort()
+
         const isSkewed = error.serverTime !== undefined
         if (isSkewed) this.#clockOffsetMs = error.serverTime * 1000 - Date.now()
         const isAbroad = error.region !== undefined

@@ -24,6 +24,11 @@ export const ATTEMPT_TIME = { share: 1 / 4, shortestMs: 1_000 }
  * the same deadline.
  */
 export const REQUEST_WAIT_MAX_MS = 20_000
+/**
+ * Such a request has waited if its refusal takes this long. Otherwise its credentials had ended
+ * before.
+ */
+export const WAITED_MIN_MS = 2_000
 /** If a node's `Date` differs by more from this machine's time, the node's time is used. */
 export const CLOCK_SKEW_MAX_MS = 30_000
 /** How much silence may follow a lock's or a queue's `wait`. Then `OutcomeUnknown` is thrown. */

@@ -87,7 +87,8 @@ export async function take(caller, partitionKey, selection, { until, signal }, p
     const content = identified((id) => ({
       body: jsonBytes({ id, ...selection, wait: waitMs / 1000 || undefined }),
     }))
-    const call = { method: 'POST', partitionKey, query: { take: '' }, ...content, waitMs, signal }
+    const wait = { waitMs, cutShort: () => [], signal }
+    const call = { method: 'POST', partitionKey, query: { take: '' }, ...content, ...wait }
     try {
       const taken = await caller.call(call, ({ text }) => JSON.parse(text).items.map(parseEntry))
       if (taken.length || performance.now() >= until) return taken

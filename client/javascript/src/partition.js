@@ -291,6 +291,7 @@ export class Partition {
       query,
       headers,
       waitMs,
+      cutShort: () => undefined,
       signal,
     }
     return this.#caller.call(call, (answer) => {

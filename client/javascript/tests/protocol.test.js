@@ -383,6 +383,22 @@ test('a watch resumes from the last complete event', () => {
   })
 })
 
+test('a wait whose credentials end asks only for its rest', () => {
+  const asked = []
+  const answer = async (url) => {
+    if (isProbe(url)) return new Response('[]')
+    if (asked.push(Number(url.searchParams.get('timeout'))) > 1) {
+      return new Response('["eA=="]', ITEM)
+    }
+    await new Promise((resolve) => setTimeout(resolve, 2100))
+    return new Response('{"code": "ExpiredToken"}', { status: 403 })
+  }
+  return answeredBy(answer, async (kv) => {
+    assert.equal((await kv.partition('p').poll('a', 't', { timeoutSeconds: 20 })).text(), 'x')
+    assert.ok(asked[1] < asked[0], `${asked}`)
+  }, { credentials: () => KEY })
+})
+
 test('expired credentials are renewed by their function', () => {
   let issued = 0
   const expired = () => new Response('{"code": "ExpiredToken"}', { status: 403 })

@@ -178,6 +178,42 @@ class Protocol(unittest.TestCase):
                 time.sleep(0.1)
         self.assertIsInstance(loss.exception.__cause__, k2v.SlowDown)
 
+    def test_work_that_ends_within_its_lease_has_not_lost_it_although_a_renewal_outlasts_both(self) -> None:
+        renewing = threading.Event()
+
+        def answer(body: bytes) -> list[bytes]:
+            if b"absent" in body:
+                return [OK, b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}']
+            if b"touch" in body:
+                renewing.set()
+                return [b"HTTP/1.1 503 Unavailable\r\nconnection: close\r\n\r\n"]
+            return [b"HTTP/1.1 429 Slow\r\nretry-after: 3600\r\n\r\n"]
+
+        kv = self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", KEY))
+        is_reported = False
+        try:
+            with k2v.Lock(kv["p"], "a", lease=4).hold() as lease:
+                renewing.wait(4)
+                is_lost = not lease.is_held
+        except k2v.LockLost:
+            is_reported = True
+        self.assertEqual(is_reported, is_lost)
+
+    def test_a_wait_outlasts_many_credentials_and_asks_only_for_its_rest(self) -> None:
+        asked = []
+        expired = b'HTTP/1.1 403 Forbidden\r\nconnection: close\r\n\r\n{"code": "ExpiredToken", "message": ""}'
+
+        def answer(body: bytes) -> list[bytes]:
+            asked.append(json.loads(body).get("wait", 0))
+            time.sleep(0.05)
+            return [expired] if len(asked) <= 3 else [OK, b'\r\n{"items": [{"sk": "a", "v": ["eA=="]}]}']
+
+        credentials = mock.Mock(return_value=KEY)
+        kv = self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", credentials))
+        with mock.patch("troupe_k2v._limits.WAITED_MIN", 0.05):
+            self.assertEqual(len(kv["p"].take(wait=30)), 1)
+        self.assertEqual((asked, credentials.call_count), (sorted(set(asked), reverse=True), 4))
+
     def test_a_lease_ends_while_the_machine_is_suspended(self) -> None:
         node = mock.Mock(return_value=[OK, b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}'])
         lease = k2v.Lock(self.answered_by(node), "a", lease=600).acquire()

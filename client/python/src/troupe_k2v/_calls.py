@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
 from functools import lru_cache, partial
-from typing import TypeVar
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from . import _arguments as arguments
@@ -68,6 +68,8 @@ class Call:
     body: bytes = b""
     waits: float = 0
     """How long a poll, a take or a watch may wait for a change. Such a call does not count against `CALLS_MAX`."""
+    cut_short: Callable[[], Any] | None = None
+    """Gives the result if renewable credentials end during that wait. A copy would wait anew, and not for the rest."""
     deadline: float | None = None
     """For how many seconds an identified write is repeated, in place of the bucket's setting."""
     is_repeated: bool = True
@@ -352,9 +354,15 @@ class Caller:
                 # One call may need several corrections, as after the nodes' clocks were set. Each is tried once.
                 corrected: set[type[K2VError]] = set()
                 while True:
+                    sent_at = time.monotonic()
                     try:
                         return (yield from attempt(endpoint, copy, attempts.timeout(), stays))
                     except (Denied, InvalidRequest) as refusal:
+                        has_waited = call.waits and time.monotonic() - sent_at >= limits.WAITED_MIN
+                        may_end = has_waited and not attempts.was_received
+                        if may_end and call.cut_short and self._renews(refusal, credentials):
+                            result: T = call.cut_short()
+                            return result
                         if type(refusal) in corrected or not self._correct(refusal, credentials, attempts):
                             raise
                         corrected.add(type(refusal))
@@ -379,8 +387,12 @@ class Caller:
             self._last_signer = None
             return True
         if isinstance(refusal, Denied):
-            return refusal.code in ("ExpiredToken", "RevokedToken") and self.credentials.renew(credentials)
+            return self._renews(refusal, credentials)
         return not attempts.was_received and refusal.code in ("RequestIdTooNew", "RequestIdExpired")
+
+    def _renews(self, refusal: K2VError, credentials: Credentials) -> bool:
+        """Has the next request ask for new credentials, if these have ended and there is a function for that."""
+        return refusal.code in ("ExpiredToken", "RevokedToken") and self.credentials.renew(credentials)
 
     def _with_new_id(self, call: Call) -> Call:
         if call.safety is not Safety.IDENTIFIED_WRITE:

@@ -96,6 +96,9 @@ POLL_TIMEOUT = 300.0
 POLL_REQUEST_MAX = 30
 """How long one request of a `poll` or a `take` waits: less than proxies allow. Then the next request is sent."""
 
+WAITED_MIN = 2.0
+"""Such a request has waited if its refusal takes this long. Otherwise its credentials had ended before."""
+
 UPDATE_ROUNDS_MAX = 64
 """How often `update` and `resolve` write before they give up against other writers."""
 

@@ -72,7 +72,8 @@ def poll(
     deadline = time.monotonic() + arguments.seconds("timeout", timeout)
     while True:
         seconds = max(1, min(math.ceil(deadline - time.monotonic()), limits.POLL_REQUEST_MAX))
-        call = Call("GET", Safety.READ, self.key, {**query, "timeout": str(seconds)}, AS_JSON, waits=seconds)
+        query["timeout"] = str(seconds)
+        call = Call("GET", Safety.READ, self.key, query, AS_JSON, waits=seconds, cut_short=lambda: None)
         item = yield from self._caller.call(call, parse)
         if item is not None or time.monotonic() >= deadline:
             return item
@@ -312,7 +313,7 @@ def take_until(
     while True:
         seconds = max(0, min(until - time.monotonic(), limits.POLL_REQUEST_MAX))
         body = wire.body({**query, "wait": arguments.rounded(seconds)} if seconds else query)
-        call = Call("POST", Safety.IDENTIFIED_WRITE, self.key, {"take": ""}, body=body, waits=seconds)
+        call = Call("POST", Safety.IDENTIFIED_WRITE, self.key, {"take": ""}, body=body, waits=seconds, cut_short=list)
         try:
             taken = yield from self._caller.call(call, lambda answer: [*map(parse, json.loads(answer.body)["items"])])
         except SlowDown as refusal:
