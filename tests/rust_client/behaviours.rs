@@ -53,7 +53,7 @@ async fn the_library_has_the_behaviours_of_every_client() {
         touch_changes_only_the_expiry();
         transact_is_all_or_nothing();
         keys_are_listed_without_values();
-        lock_is_renewed_or_known_lost();
+        lock_is_renewed_or_known_lost(&cluster);
         queue_delays_and_waits();
         queue_moves_failing_jobs_to_dead_letters(&bucket);
         key_that_cannot_read_sets_deletes_and_enqueues(&bucket, &endpoints[1]);
@@ -472,7 +472,7 @@ async fn lock_has_one_holder(partition: &Partition) {
     );
 }
 
-async fn lock_is_renewed_or_known_lost(partition: &Partition) {
+async fn lock_is_renewed_or_known_lost(partition: &Partition, cluster: &Cluster) {
     // A busy machine may delay a renewal beyond the lease, so the lease grows until it is kept.
     for seconds in [2, 8, 32] {
         let lease = Duration::from_secs(seconds);
@@ -506,6 +506,24 @@ async fn lock_is_renewed_or_known_lost(partition: &Partition) {
         std::future::pending::<()>().await;
     };
     assert!(matches!(new.run(work).await, Err(Error::LockLost(_))));
+
+    // The work ends in time, but the renewal that is under way outlasts the lease.
+    let mut outcome = Err(Error::LockLost(None));
+    for seconds in [3, 12, 48] {
+        let (frozen, proxy) = behind_proxy(partition, cluster, "pass,freeze");
+        let lock = Lock::new(&frozen, format!("frozen {seconds}"));
+        let lock = lock.lease(Duration::from_secs(seconds));
+        let work = async |_| {
+            while proxy.writes() < 2 {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        outcome = async { lock.acquire().await?.run(work).await }.await;
+        if outcome.is_ok() {
+            break;
+        }
+    }
+    outcome.unwrap();
 }
 
 async fn queue_redelivers_until_acknowledged(partition: &Partition) {

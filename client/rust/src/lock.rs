@@ -90,7 +90,7 @@ impl Lock {
             let claim = Op::set(&self.name, nonce())
                 .if_absent()
                 .expiry(Expiry::In(self.lease));
-            let since = (Instant::now(), SystemTime::now());
+            let since = clocks();
             match self.partition.transact(&[claim]).await {
                 Ok(results) => {
                     let mut held = self.held(&results[0], since)?;
@@ -122,11 +122,7 @@ impl Lock {
         }
     }
 
-    fn held(
-        &self,
-        claim: &OpResult,
-        since: (Instant, SystemTime),
-    ) -> Result<HeldLock, InvalidResponse> {
+    fn held(&self, claim: &OpResult, since: Clocks) -> Result<HeldLock, InvalidResponse> {
         let etag = claim
             .etag
             .clone()
@@ -152,7 +148,14 @@ pub struct HeldLock {
     fence: u64,
     /// From before the request that began the lease, so it ends here first. `None` after a refused
     /// renewal. Only the wall clock counts a suspension.
-    since: Option<(Instant, SystemTime)>,
+    since: Option<Clocks>,
+}
+
+/// Both of this machine's clocks at one moment.
+type Clocks = (Instant, SystemTime);
+
+fn clocks() -> Clocks {
+    (Instant::now(), SystemTime::now())
 }
 
 impl HeldLock {
@@ -177,7 +180,7 @@ impl HeldLock {
             lease,
             ..
         } = &self.lock;
-        let since = (Instant::now(), SystemTime::now());
+        let since = clocks();
         let touch = partition.write(Op::touch(name, Expiry::In(*lease)), written);
 
         // A 429 that outlasts the lease is returned, so that the holder learns why it loses the
@@ -215,8 +218,8 @@ impl HeldLock {
     /// passes on at the end of the lease.
     ///
     /// # Errors
-    /// [`Error::LockLost`] if the lease ended or the lock was deleted. Unfinished work is dropped
-    /// at that moment.
+    /// [`Error::LockLost`] if the lease ended before the work, or the lock was deleted.
+    /// Unfinished work is dropped at that moment.
     pub async fn run<F: Future>(self, work: impl FnOnce(u64) -> F) -> Result<F::Output, Error> {
         if !self.is_held() {
             return Err(Error::LockLost(None));
@@ -229,7 +232,8 @@ impl HeldLock {
             kept = &mut keeper => return Err(kept.ok().and_then(Result::err).unwrap_or(Error::LockLost(None))),
             output = work(fence) => output,
         };
-        drop(working);
+        // An error means that the keeper has ended, with its reason.
+        let _ = working.send(clocks());
         keeper
             .await
             .unwrap_or(Err(Error::LockLost(None)))
@@ -237,7 +241,7 @@ impl HeldLock {
     }
 
     /// Renews until `done`, then releases. Fails as soon as the lock is lost.
-    async fn keep_until(mut self, mut done: oneshot::Receiver<()>) -> Result<(), Error> {
+    async fn keep_until(mut self, mut done: oneshot::Receiver<Clocks>) -> Result<(), Error> {
         let mut cause = None;
         // `done` does not interrupt a renewal, because the release needs its ETag.
         while self.is_held() && timeout(self.until_renewal(), &mut done).await.is_err() {
@@ -252,7 +256,9 @@ impl HeldLock {
             }
         }
 
-        if !self.is_held() {
+        // The last renewal may have outlasted both the work and the lease.
+        let work_ended = done.try_recv().unwrap_or_else(|_| clocks());
+        if self.time_left_at(work_ended).is_zero() {
             return Err(Error::LockLost(cause));
         }
         match timeout(self.time_left(), self.release()).await {
@@ -263,12 +269,16 @@ impl HeldLock {
     }
 
     fn time_left(&self) -> Duration {
-        let Some((monotonic, wall)) = self.since else {
+        self.time_left_at(clocks())
+    }
+
+    fn time_left_at(&self, (monotonic, wall): Clocks) -> Duration {
+        let Some((monotonic_since, wall_since)) = self.since else {
             return Duration::ZERO;
         };
-        self.lock
-            .lease
-            .saturating_sub(monotonic.elapsed().max(wall.elapsed().unwrap_or_default()))
+        let by_wall = wall.duration_since(wall_since).unwrap_or_default();
+        let passed = monotonic.duration_since(monotonic_since).max(by_wall);
+        self.lock.lease.saturating_sub(passed)
     }
 
     /// A renewal is due after a third of the lease, which leaves it time to fail over.

@@ -192,10 +192,11 @@ class Lock(_lock.BaseLock[Lease]):
             keeper.start()
             yield lease
         finally:
+            was_held = lease.is_held
             # A renewal that is under way changes the ETag that the release needs.
             done.set()
             keeper.join()
-            loss = as_method(_lock.leave)(lease)
+            loss = as_method(_lock.leave)(lease, was_held)
         if loss:
             raise loss
 

@@ -134,9 +134,8 @@ def until_renewal(self: BaseLease) -> float:
     return max(self._left() - self._seconds * 2 / 3, self._seconds / 30)
 
 
-def leave(self: BaseLease) -> Steps[LockLost | None]:
-    """Ends the block of `hold`. A failed release is no error there, because the lease ends by itself."""
-    was_held = self.is_held
+def leave(self: BaseLease, was_held: bool) -> Steps[LockLost | None]:
+    """Follows the block of `hold`, at whose end the lock `was_held`. If the release fails, the lease ends by itself."""
     with suppress(K2VError):
         was_held &= yield from release(self)
     if was_held:
