@@ -110,7 +110,7 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
         && found.all_as_of != found.newest_intact
     {
         text += &format!(
-            "The bucket {bucket} is the most out of date: its newest intact backup is of {time}, {}.\n",
+            "The bucket {bucket} is the most out of date: its newest backup is of {time}, {}.\n",
             ago(time)
         );
     }
