@@ -250,9 +250,15 @@ impl Inner {
         shard: ShardIndex,
         request: RegisterRequest,
     ) -> RegisterAnswer {
-        // The leader may be the first to know that this node has gained the shard.
-        let is_kept = || self.router.layout().keeps(self.router.node(), shard);
-        let is_kept = LayoutLag::default().until(is_kept).await;
+        let (node, shards) = (self.router.node(), self.router.shards());
+
+        // The leader may be the first to know that this node has gained the shard. A node that had
+        // no shards before then needs a moment more, until its peers have verified it.
+        let mut lag = LayoutLag::default();
+        let is_kept = lag.until(|| self.router.layout().keeps(node, shard)).await;
+        let is_new = || !self.router.layout().read_set(shard).nodes.contains(&node);
+        lag.until(|| !(shards.is_held_back(shard) && is_new()))
+            .await;
 
         // A leader that knows only retired versions was skipped as dead, and its majorities
         // mean nothing.
@@ -260,7 +266,6 @@ impl Inner {
             return RegisterAnswer(Err(WriteError::NotHere));
         }
 
-        let shards = self.router.shards();
         RegisterAnswer(time_sliced(pin!(shards.ask_register(shard, request, false))).await)
     }
 

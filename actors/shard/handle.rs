@@ -826,7 +826,9 @@ impl Shards {
         !self.is_held_back(shard) && self.status(shard).may_vote()
     }
 
-    fn is_held_back(&self, shard: ShardIndex) -> bool {
+    /// Whether the node keeps this replica from voting, because its disk is unverified or has lost
+    /// data.
+    pub fn is_held_back(&self, shard: ShardIndex) -> bool {
         !(self.inner.may_vote)(shard)
     }
 

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_causality::{Context, SeenMarker};
-use troupe_control::layout::{Layout, LayoutParameters, ShardSet, StagedRole};
+use troupe_control::Command;
+use troupe_control::layout::{Layout, LayoutParameters, ParameterChanges, ShardSet, StagedRole};
 use troupe_integrity::{adoption, data_loss};
 use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_quorum::ReadError;
@@ -69,6 +70,41 @@ fn a_new_replica_waits_for_the_history_of_a_silent_source() {
         cluster.reconnect(0);
         sleep(Duration::from_secs(1)).await;
         assert!(adoption::after_sync(router, 2, &ShardSet::ALL).await);
+    });
+}
+
+#[test]
+fn transactions_wait_for_the_first_votes_of_the_nodes_that_a_single_one_grows_by() {
+    with_paused_time(async {
+        let cluster = Cluster::with_layout(layout_of_copies(1, 1, 1), 3).await;
+
+        let grown = layout_of_copies(3, 3, 3).version().clone();
+        let roles = grown.roles.into_iter();
+        let stage = Command::StageLayout {
+            roles: roles
+                .map(|(id, role)| (id, StagedRole::Assign(role)))
+                .collect(),
+            parameters: Some(ParameterChanges {
+                replication_factor: Some(3),
+                ..ParameterChanges::default()
+            }),
+        };
+        let control = &cluster.nodes[0].control;
+        let grow = async {
+            for command in [stage, Command::ApplyLayout { version: 2 }] {
+                control.change(command).await.expect("the layout is valid");
+            }
+        };
+
+        let transact = async {
+            for key in 0..20 {
+                let create = write_if(&key.to_string(), Condition::Absent, "new");
+                assert_eq!(cluster.decide(0, vec![create]).await.err(), None, "{key}");
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        join(grow, transact).await;
+        assert_eq!(cluster.nodes[0].replicas.layout().version().number, 2);
     });
 }
 
