@@ -7,6 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use troupe_garage::limits::BODY_BYTES_MAX;
 use troupe_harness::{BUCKET, Client, Cluster, Credentials, Home, wait_for_text, wait_until};
 
 /// The status of a call that is never answered.
@@ -112,7 +113,7 @@ impl FakeGarage {
 }
 
 impl Script {
-    fn answer(&mut self, target: &str) -> (u16, Value) {
+    fn answer(&mut self, target: &str) -> (u16, String) {
         let mut parts = target.split(['?', '&']);
         let call = parts.next().unwrap();
         let query: BTreeMap<_, _> = parts.filter_map(|pair| pair.split_once('=')).collect();
@@ -125,13 +126,14 @@ impl Script {
         };
         let entries = match self.answers.get(name) {
             Some((200, Value::Array(entries))) => entries.iter(),
-            answer => return answer.cloned().unwrap_or((404, json!({ "code": code }))),
+            Some((status, body)) => return (*status, body.to_string()),
+            None => return (404, json!({ "code": code }).to_string()),
         };
         let limit: usize = query["limit"].parse().unwrap();
         let offset = query.get("offset").copied();
-        let page = match self.paging {
+        let page: Value = match self.paging {
             Paging::None => entries.take(LIST_LENGTH_MAX).cloned().collect(),
-            Paging::Hanging if offset.is_some() => return (HANGS, Value::Null),
+            Paging::Hanging if offset.is_some() => return (HANGS, String::new()),
             Paging::Honest | Paging::Hanging => {
                 let is_due = |entry: &&Value| {
                     entry["id"].as_str().or(entry["accessKeyId"].as_str()) >= offset
@@ -140,13 +142,20 @@ impl Script {
             }
             Paging::Endless => {
                 let first = offset.map_or(0, |id| id.parse().unwrap());
-                (first..first + limit)
-                    .map(|at| entry(&format!("{at:0500}")))
-                    .collect()
+                return (200, heavy_page(first..first + limit));
             }
         };
-        (200, page)
+        (200, page.to_string())
     }
+}
+
+/// A page of a quarter of what a list may take. It is made as text and filled with spaces: without
+/// optimisation, so much JSON would take a busy machine longer than the import waits for a page.
+fn heavy_page(ids: std::ops::Range<usize>) -> String {
+    let template = entry("ID").to_string();
+    let (before, after) = template.split_once("ID").unwrap();
+    let entries: Vec<String> = ids.map(|id| format!("{before}{id:09}{after}")).collect();
+    format!("[{}]{}", entries.join(","), " ".repeat(BODY_BYTES_MAX / 4))
 }
 
 fn serve(mut stream: &TcpStream, script: &Mutex<Script>) {
@@ -159,7 +168,6 @@ fn serve(mut stream: &TcpStream, script: &Mutex<Script>) {
             .unwrap()
             .answer(target.split(' ').next().unwrap());
         if status != HANGS {
-            let body = body.to_string();
             let head = format!(
                 "HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n",
                 body.len()

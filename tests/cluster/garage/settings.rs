@@ -259,15 +259,8 @@ async fn an_import_refuses_a_list_that_omits_a_granted_bucket_or_never_ends() {
             .contains("ListBuckets is cut")
     );
     fake.page(Paging::Endless);
-    // On a busy machine, one of the large pages may time out first.
-    let mut refusals = Vec::new();
-    while !refusals
-        .last()
-        .is_some_and(|last: &String| last.contains("ListKeys is too long"))
-    {
-        assert!(refusals.len() < 10, "{refusals:?}");
-        refusals.push(plan(&fake, &cluster).await.unwrap_err());
-    }
+    let refusal = plan(&fake, &cluster).await.unwrap_err();
+    assert!(refusal.contains("ListKeys is too long"), "{refusal}");
 }
 
 #[tokio::test]
