@@ -98,7 +98,7 @@ impl MergeRequest {
 
     /// Like [`MergeRequest::encode`], with `short` in place of the clock, for a merge that may
     /// store a `chosen` proposal with these states.
-    pub(super) fn encode_short(
+    pub fn encode_short(
         shard: ShardIndex,
         states: &States,
         short: Option<(Context, Omitted)>,

@@ -1,5 +1,5 @@
 use super::*;
-use crate::layout::LayoutParameters;
+use crate::layout::{Layout, LayoutParameters, LayoutVersion, LayoutsInUse};
 use actix::prelude::*;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -198,4 +198,23 @@ async fn nothing_is_published_before_the_committer_has_stored_it() {
     answer(batch);
     change.await.unwrap().unwrap();
     assert_eq!(control.snapshot().staged_roles.len(), 1);
+}
+
+#[test]
+fn an_earlier_layout_is_in_use_for_as_long_as_a_request_holds_it() {
+    let [earlier, newest] = [1, 2].map(|number| {
+        Layout::new(Arc::new(LayoutVersion {
+            number,
+            ..LayoutVersion::empty()
+        }))
+    });
+    let mut published = PublishedLayouts::default();
+    assert!(published.publish(&earlier) && published.publish(&newest));
+
+    let in_use = published.in_use_update().unwrap();
+    assert_eq!(in_use.newest, 1);
+    assert_eq!(published.in_use_update(), None);
+
+    drop(earlier);
+    assert_eq!(published.in_use_update(), Some(LayoutsInUse::NONE));
 }

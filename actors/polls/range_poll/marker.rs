@@ -166,6 +166,20 @@ mod tests {
     }
 
     #[test]
+    fn changed_keys_that_exceed_a_page_together_are_left_to_the_next() {
+        let key = |number: usize| format!("{number:06}");
+        let lists = [0, 1].map(|first| ChangedKeys {
+            keys: (first..=PAGE_ITEMS_MAX).step_by(2).map(key).collect(),
+            upto: None,
+        });
+        let (changed, upto) = changed_anywhere(&lists);
+        assert_eq!(
+            (changed.len(), upto),
+            (PAGE_ITEMS_MAX, Some(key(PAGE_ITEMS_MAX - 1)))
+        );
+    }
+
+    #[test]
     fn an_item_is_unseen_unless_a_replica_had_the_same_state_at_its_position() {
         let changed = keys(&["k"], None);
         let unchanged = keys(&[], None);

@@ -14,9 +14,11 @@ use troupe_control::{Command, KeyId, Limits, SecretKey};
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent};
 use troupe_quorum::history::vouched_shards;
 use troupe_quorum::message::{HistoryPurpose, HistoryQuery};
-use troupe_shard::ShardLimits;
+use troupe_shard::{ShardLimits, Transition};
 use troupe_store::timelines::StoreProgress;
-use troupe_test_engines::{BUCKET, Cluster, partition, with_cluster, with_nodes, with_paused_time};
+use troupe_test_engines::{
+    BUCKET, Cluster, partition, until, with_cluster, with_nodes, with_paused_time,
+};
 
 const KEY: KeyId = KeyId::from_random([7; 12]);
 const GATEWAY: usize = 3;
@@ -208,6 +210,27 @@ fn a_replica_that_has_lost_or_received_a_shard_no_longer_vouches_for_its_past() 
             );
             assert_eq!(history.shards_with(after.last), ShardSet::ALL);
         }
+    });
+}
+
+#[test]
+fn an_accepted_loss_of_rows_takes_their_shards_out_of_the_history() {
+    with_cluster(async |cluster| {
+        let node = &cluster.nodes[0];
+        cluster.write_only_at(0, "sk", Context::empty(), "v").await;
+        let before = progress_of(&cluster, 0).last;
+
+        let shard = partition("pk").shard();
+        let lost = node.shards.transition(shard, Transition::DataLost).await;
+        lost.expect("the shard runs");
+        until(|| node.shards.status(shard).is_recovering()).await;
+        let accepted = node.engine.data_loss.accept(wall_now()).await;
+        accepted.expect("all nodes are up");
+
+        assert_eq!(
+            node.replicas.router().history().shards_with(before),
+            ShardSet::ALL.without(&[shard].into_iter().collect())
+        );
     });
 }
 

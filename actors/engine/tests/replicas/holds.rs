@@ -10,7 +10,7 @@ use troupe_base::ids::NodeId;
 use troupe_base::limits::STALLED_AFTER_MS;
 use troupe_base::mutation::Mutation;
 use troupe_quorum::message::transaction::TransactionBody;
-use troupe_shard::Condition;
+use troupe_shard::{Condition, UnknownCause, WriteError};
 use troupe_test_engines::{BUCKET, until};
 
 #[test]
@@ -165,8 +165,15 @@ fn the_transaction_of_a_dead_node_is_stored_before_the_next_hold_succeeds() {
 }
 
 #[test]
-fn a_hold_waits_for_the_transaction_of_a_client_that_has_hung_up() {
-    for (replicas, gateway) in [(1, 0), (1, 1), (3, 0), (3, 3)] {
+fn a_hold_waits_for_a_transaction_whose_client_has_hung_up_or_was_told_no_outcome() {
+    let cases = [
+        (1, 0, true),
+        (1, 1, false),
+        (1, 1, true),
+        (3, 0, true),
+        (3, 3, true),
+    ];
+    for (replicas, gateway, hangs_up) in cases {
         simulate(replicas, None, async move |cluster| {
             let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
             let writer = &cluster.nodes[gateway].replicas;
@@ -187,10 +194,16 @@ fn a_hold_waits_for_the_transaction_of_a_client_that_has_hung_up() {
                 .into();
             let transfer = Arc::new(transaction(TransactionBody::Operations(operations)));
             let mut batch = writer.begin_batch(BUCKET).await;
-            let outcome = batch.decide(&transfer, writer.transact(Arc::clone(&transfer)));
-            timeout(stall / 2, outcome)
-                .await
-                .expect_err("the disks stall");
+            let outcome = writer.transact(Arc::clone(&transfer));
+            if hangs_up {
+                let decided = timeout(stall / 2, batch.decide(&transfer, outcome)).await;
+                decided.expect_err("the disks stall");
+            } else {
+                let unknown = Err(WriteError::Unknown(UnknownCause::Remote));
+                let given_up = timeout(stall / 2, outcome).map(|it| it.unwrap_or(unknown));
+                let decided = batch.decide(&transfer, given_up).await;
+                decided.expect_err("the disks stall");
+            }
             drop(batch);
 
             assert!(backup.hold_batches(&ids, BUCKET, 2).await);
@@ -200,7 +213,7 @@ fn a_hold_waits_for_the_transaction_of_a_client_that_has_hung_up() {
             assert_eq!(
                 [during_hold, ["a", "b"].map(is_stored)],
                 [[true; 2]; 2],
-                "{replicas} {gateway}"
+                "{replicas} {gateway} {hangs_up}"
             );
         });
     }

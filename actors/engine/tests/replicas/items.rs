@@ -1,6 +1,7 @@
 use troupe_base::ids::{ItemKey, SortKey};
 use troupe_causality::{Context, Item, Value};
 use troupe_quorum::ReadError;
+use troupe_quorum::item_read::remote_state;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_store::CommitError;
@@ -49,6 +50,25 @@ fn a_read_fails_if_the_disk_of_the_stale_replica_refuses_its_repair() {
 
         let read = cluster.values(0, "key").await;
         assert!(read.is_err(), "a later read could lack it: {read:?}");
+    });
+}
+
+/// Without it, a stale replica's value returns if only that clock records its deletion.
+#[test]
+fn the_state_of_another_replica_comes_with_its_shard_clock() {
+    with_cluster(async |cluster| {
+        cluster.write_only_at(1, "key", Context::empty(), "v").await;
+        let written = cluster.held_of(1, "pk", "key").token_context();
+        let key = ItemKey {
+            partition: partition("pk").hash,
+            sort_key: SortKey::new("key").expect("it is short"),
+        };
+
+        let router = cluster.nodes[0].replicas.router();
+        let vote = remote_state(router, cluster.nodes[1].id, &key, usize::MAX).await;
+        let state = vote.expect("the node is up").reply.expect("it is short");
+        assert!(written.dots().all(|dot| state.clock.covers(dot)));
+        assert_ne!(state.clock, Context::empty());
     });
 }
 

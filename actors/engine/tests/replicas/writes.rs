@@ -1,3 +1,4 @@
+use crate::conditional::Leading;
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::ids::{NodeId, SortKey, WriterId};
@@ -5,7 +6,7 @@ use troupe_causality::{CLOSED, Context, Item, Value};
 use troupe_control::Command;
 use troupe_control::layout::StagedRole;
 use troupe_shard::clock::{Moment, PeerSide};
-use troupe_shard::message::{MergeAnswer, MergeRequest};
+use troupe_shard::message::{MergeAnswer, MergeRequest, MergedProposal};
 use troupe_shard::{
     BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, ShardLimits, States, UnknownCause,
     WriteError,
@@ -219,6 +220,32 @@ fn of_merges_that_share_a_message_those_of_shards_that_are_elsewhere_are_refused
         let expected = vec![MergeAnswer::Stored, refused, MergeAnswer::Stored];
         let decoded = MergeAnswer::decode_all(&answer, names.len());
         assert_eq!(decoded.map(|(_, answers)| answers), Ok(expected));
+    });
+}
+
+#[test]
+fn values_that_a_merge_omits_are_not_taken_from_another_proposal() {
+    with_cluster(async |cluster| {
+        let node = &cluster.nodes[0];
+        let shard = partition("pk").shard();
+        cluster.leave_open(0, "key").await;
+        let register = node.shards.register(shard);
+        let states = register.open.expect("it was left open").states;
+
+        let mut id = register.accepted;
+        id.time += 1;
+        let chosen = MergedProposal {
+            id,
+            is_omitted: true,
+        };
+        let body = MergeRequest::encode_short(shard, &states, None, Some((chosen, &states)));
+        let server = MergeServer::new(node.shards.clone(), Arc::new(|_| true));
+        let answer = server.serve(cluster.nodes[1].id, body.into()).await;
+        let decoded = MergeAnswer::decode_all(&answer.expect("it is well-formed"), 1);
+        assert_eq!(
+            decoded.map(|(_, answers)| answers),
+            Ok(vec![MergeAnswer::OtherProposal])
+        );
     });
 }
 

@@ -277,6 +277,7 @@ fn the_reply_of_a_peer_that_lost_data_does_not_count() {
         is_lost: true,
     });
     core.step(store(10), Event::Received { from: B, message });
+    wait(&mut core, 10);
     assert_eq!(core.data_state(), DataState::Verifying);
     core.step(store(10), answer(C, None));
     assert_eq!(core.data_state(), DataState::Intact);
