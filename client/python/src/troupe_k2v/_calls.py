@@ -182,13 +182,14 @@ class Attempts:
         self.failures = 0
         self.was_received = False
         """Whether a copy of a write may have reached a node. From then on its id must stay."""
+        self.unknown: OutcomeUnknown | None = None
+        """The error of the last attempt that may have been applied."""
         self._call = call
         self._has_id = call.safety is Safety.IDENTIFIED_WRITE
         self._timeout = timeout
         self._share = deadline / limits.ATTEMPTS_PER_DEADLINE
         self._waits = call.waits + call.upload_time
         self._ends_at = time.monotonic() + min(deadline + self._waits, limits.DEADLINE_MAX)
-        self._unknown: OutcomeUnknown | None = None
         self._last: K2VError | None = None
         # The last attempt needs its share too: a write that is cut short has an unknown outcome.
         self.throttle = Throttle(time.monotonic() + deadline - self._share)
@@ -209,21 +210,21 @@ class Attempts:
         self.failures += 1
         self._last = error
         if isinstance(error, OutcomeUnknown):
-            self._unknown = error
+            self.unknown = error
         was_turned_away = error.code == FOREIGN and (error.status or 0) < 500
-        self.was_received |= bool(self._unknown or (error.status and not was_turned_away))
+        self.was_received |= bool(self.unknown or (error.status and not was_turned_away))
         if is_transient(error) and self._call.is_repeated and self._may_repeat(knows_cluster):
             return
         # A later refusal does not undo a copy that may have been applied, unless it is that copy's own outcome.
-        if self._unknown and self._unknown is not error and not (self._has_id and _is_recorded(error)):
-            raise self._unknown from error
+        if self.unknown and self.unknown is not error and not (self._has_id and _is_recorded(error)):
+            raise self.unknown from error
         raise error
 
     def _may_repeat(self, knows_cluster: bool) -> bool:
         has_attempts = self.failures < limits.ATTEMPTS_MAX
         if self._has_id:
             return self._remaining() > 0 and (self.was_received or knows_cluster or has_attempts)
-        return has_attempts and not (self._unknown and self._call.safety is Safety.SINGLE_WRITE)
+        return has_attempts and not (self.unknown and self._call.safety is Safety.SINGLE_WRITE)
 
     def _remaining(self) -> float:
         return max(0, self._ends_at - time.monotonic())
@@ -358,11 +359,12 @@ class Caller:
                     try:
                         return (yield from attempt(endpoint, copy, attempts.timeout(), stays))
                     except (Denied, InvalidRequest) as refusal:
-                        has_waited = call.waits and time.monotonic() - sent_at >= limits.WAITED_MIN
-                        may_end = has_waited and not attempts.was_received
-                        if may_end and call.cut_short and self._renews(refusal, credentials):
-                            result: T = call.cut_short()
-                            return result
+                        if call.waits and call.cut_short and time.monotonic() - sent_at >= limits.WAITED_MIN:
+                            # Only a copy tells what an earlier one has taken, and it may outlast its credentials too.
+                            corrected.clear()
+                            if not attempts.unknown and self._renews(refusal, credentials):
+                                result: T = call.cut_short()
+                                return result
                         if type(refusal) in corrected or not self._correct(refusal, credentials, attempts):
                             raise
                         corrected.add(type(refusal))
