@@ -137,16 +137,18 @@ class HeldLock {
   /** Renews the lock while `work` runs, and then releases it. */
   static async during(held, work) {
     held.#keepRenewing()
-    let result, wasHeld, wasReleased
+    let result, wasHeld, end, wasReleased
     try {
       result = await work(held)
       wasHeld = held.isHeld
+      end = held.#end
     } finally {
       // A lock that cannot be released expires. That must hide neither the result of the work nor
       // its error.
       wasReleased = await held.release().catch(() => true)
     }
-    if (wasHeld && wasReleased) return result
+    // A release that is refused after the lease tells nothing about the time of the work.
+    if (wasHeld && (wasReleased || msLeft(end) <= 0)) return result
     throw held.signal.reason
   }
 

@@ -311,6 +311,18 @@ test('a holder that is cut off or stalls learns by its own clock that the lock i
   })
 })
 
+test('a release that is refused after the lease does not spoil work that ended within it', () => {
+  const answer = (_, { body }) => {
+    if (!body.includes('delete')) return Response.json({ results: [{ etag: '"e"', revision: 1 }] })
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 3100)
+    const failed = [{ pk: 'p', sk: 'a', ct: 't', etag: '"other"', reason: 'condition' }]
+    return Response.json({ code: 'PreconditionFailed', message: '', failed }, { status: 412 })
+  }
+  return answeredBy(answer, async (kv) => {
+    assert.equal(await new Lock(kv.partition('p'), 'a', { lease: 3 }).hold(() => 'done'), 'done')
+  })
+})
+
 test('a lost lock has the refusal of its renewal as its cause', async () => {
   const refusal = { status: 429, headers: { 'retry-after': '3600' } }
   const answer = (_, { body }) =>

@@ -187,7 +187,7 @@ class Protocol(unittest.TestCase):
             if b"touch" in body:
                 renewing.set()
                 return [b"HTTP/1.1 503 Unavailable\r\nconnection: close\r\n\r\n"]
-            return [b"HTTP/1.1 429 Slow\r\nretry-after: 3600\r\n\r\n"]
+            return [b'HTTP/1.1 412 No\r\nconnection: close\r\n\r\n{"code": "PreconditionFailed", "message": ""}']
 
         kv = self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", KEY))
         is_reported = False
@@ -213,6 +213,21 @@ class Protocol(unittest.TestCase):
         with mock.patch("troupe_k2v._limits.WAITED_MIN", 0.05):
             self.assertEqual(len(kv["p"].take(wait=30)), 1)
         self.assertEqual((asked, credentials.call_count), (sorted(set(asked), reverse=True), 4))
+
+    def test_a_take_with_an_unknown_outcome_outlasts_many_credentials_under_one_id(self) -> None:
+        bodies = []
+        expired = b'HTTP/1.1 403 Forbidden\r\nconnection: close\r\n\r\n{"code": "ExpiredToken", "message": ""}'
+        answers = [b"HTTP/1.1 502 Bad\r\nconnection: close\r\n\r\n", expired, expired]
+
+        def answer(body: bytes) -> list[bytes]:
+            bodies.append(body)
+            time.sleep(0.05)
+            return [answers.pop(0)] if answers else [OK, b'\r\n{"items": [{"sk": "a", "v": ["eA=="]}]}']
+
+        kv = self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", lambda: KEY))
+        with mock.patch("troupe_k2v._limits.WAITED_MIN", 0.05):
+            self.assertEqual(len(kv["p"].take(wait=30)), 1)
+        self.assertEqual(bodies, [bodies[0]] * 4)
 
     def test_a_lease_ends_while_the_machine_is_suspended(self) -> None:
         node = mock.Mock(return_value=[OK, b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}'])

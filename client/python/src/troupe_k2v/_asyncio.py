@@ -247,11 +247,11 @@ class AsyncLock(_lock.BaseLock[AsyncLease]):
         try:
             yield lease
         finally:
-            was_held = lease.is_held
+            until = _lock.held_until(lease)
             # A renewal that is under way changes the ETag that the release needs, so it is not cancelled.
             done.set_result(None)
             await asyncio.wait([keeper])
-            loss = await as_method(_lock.leave)(lease, was_held)
+            loss = await as_method(_lock.leave)(lease, until)
         if loss:
             raise loss
 

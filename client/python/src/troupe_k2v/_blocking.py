@@ -192,11 +192,11 @@ class Lock(_lock.BaseLock[Lease]):
             keeper.start()
             yield lease
         finally:
-            was_held = lease.is_held
+            until = _lock.held_until(lease)
             # A renewal that is under way changes the ETag that the release needs.
             done.set()
             keeper.join()
-            loss = as_method(_lock.leave)(lease, was_held)
+            loss = as_method(_lock.leave)(lease, until)
         if loss:
             raise loss
 

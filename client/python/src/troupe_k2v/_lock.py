@@ -134,10 +134,18 @@ def until_renewal(self: BaseLease) -> float:
     return max(self._left() - self._seconds * 2 / 3, self._seconds / 30)
 
 
-def leave(self: BaseLease, was_held: bool) -> Steps[LockLost | None]:
-    """Follows the block of `hold`, at whose end the lock `was_held`. If the release fails, the lease ends by itself."""
+def held_until(self: BaseLease) -> float | None:
+    """When the lease ends by the monotonic clock, or `None` if it has ended."""
+    return time.monotonic() + left if (left := self._left()) > 0 else None
+
+
+def leave(self: BaseLease, until: float | None) -> Steps[LockLost | None]:
+    """Follows the block of `hold`, with `held_until` from its end. If the release fails, the lease ends by itself."""
+    was_held = until is not None
     with suppress(K2VError):
-        was_held &= yield from release(self)
+        # A release that is refused after the lease tells nothing about the time of the block.
+        if not (yield from release(self)) and until and time.monotonic() < until:
+            was_held = False
     if was_held:
         return None
     loss = LockLost(f"the lease of {self._name!r} ended before the work did")
