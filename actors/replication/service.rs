@@ -250,19 +250,19 @@ impl Inner {
         shard: ShardIndex,
         request: RegisterRequest,
     ) -> RegisterAnswer {
-        let (node, shards) = (self.router.node(), self.router.shards());
+        let node = self.router.node();
+        let shards = self.router.shards();
 
         // The leader may be the first to know that this node has gained the shard. A node that had
         // no shards before then needs a moment more, until its peers have verified it.
-        let mut lag = LayoutLag::default();
-        let is_kept = lag.until(|| self.router.layout().keeps(node, shard)).await;
+        let is_kept = || self.router.layout().keeps(node, shard);
         let is_new = || !self.router.layout().read_set(shard).nodes.contains(&node);
-        lag.until(|| !(shards.is_held_back(shard) && is_new()))
-            .await;
+        let is_ready = || is_kept() && !(shards.is_held_back(shard) && is_new());
+        LayoutLag::default().until(is_ready).await;
 
         // A leader that knows only retired versions was skipped as dead, and its majorities
         // mean nothing.
-        if !is_kept || version < self.router.layout().oldest_live() {
+        if !is_kept() || version < self.router.layout().oldest_live() {
             return RegisterAnswer(Err(WriteError::NotHere));
         }
 
