@@ -26,7 +26,8 @@ import proxy
 
 BUCKET = "clients"
 START_SECONDS_MAX = 180
-SUITE_SECONDS_MAX = 600
+# It only ends a suite that hangs. A busy machine needs more than ten minutes.
+SUITE_SECONDS_MAX = 1800
 CORS = [{"AllowedOrigin": ["*"], "AllowedMethod": ["GET", "PUT", "DELETE", "POST"], "AllowedHeader": ["*"]}]
 # Neither the systemd unit nor the image gives a node root's capabilities.
 UNPRIVILEGED = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.geteuid() == 0 else []
