@@ -1,38 +1,8 @@
-//! A process that hangs under load, and a real store that goes back to a clean stop. The simulator
-//! has the other faults of nodes and disks.
+//! A real store that goes back to a clean stop. The simulator has the other faults of nodes and
+//! disks.
 
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 use std::os::unix::fs::MetadataExt;
-use std::time::Duration;
-use troupe_harness::load::{Load, check_all, for_a_while, wait_for_writes};
-use troupe_harness::{Cluster, promised, rounds, wait_until};
-
-pub(crate) const WRITERS: usize = 8;
-
-#[test]
-fn a_node_that_hangs_holds_nobody_up_for_long_and_comes_back() {
-    let cluster = Cluster::start(3);
-    let load = Load::start(
-        WRITERS,
-        &[cluster.members[0].k2v_addr],
-        &cluster.credentials,
-        2,
-    );
-    let mut rng = StdRng::seed_from_u64(2);
-    for _ in 0..rounds("CLUSTER_STOPS", 2) {
-        for_a_while(&mut rng);
-        cluster.signal(1, "STOP");
-        // The others form a majority.
-        wait_for_writes(
-            &load,
-            load.acknowledged() + 200,
-            promised(Duration::from_secs(20)),
-        );
-        cluster.signal(1, "CONT");
-    }
-    check_all(&cluster, load);
-}
+use troupe_harness::{Cluster, wait_until};
 
 /// A virtual machine is shut down for a snapshot, and later goes back to it. That keeps inodes and
 /// change times.

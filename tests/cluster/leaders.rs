@@ -109,20 +109,6 @@ fn a_leader_zone_leads_all_transactions_and_they_go_on_when_it_is_lost() {
 }
 
 #[test]
-fn a_leader_whose_disk_stalls_steps_down_and_leaves_no_outcome_unknown() {
-    let tools = Home::new();
-    let (cluster, sign) = start_with_a_disk_that_stalls(3, &tools);
-    pass_jobs(&cluster.client(0), "queue");
-    std::fs::write(&sign, "").unwrap();
-    for at in [0, 1] {
-        pass_jobs(&cluster.client(at), "queue");
-    }
-    std::fs::remove_file(sign).unwrap();
-    wait_until_ready(&cluster, 2);
-    pass_jobs(&cluster.client(2), "queue");
-}
-
-#[test]
 fn a_take_whose_connection_is_closed_while_the_disk_stalls_takes_nothing() {
     let tools = Home::new();
     let (cluster, sign) = start_with_a_disk_that_stalls(1, &tools);

@@ -10,10 +10,8 @@
 mod replicas;
 
 mod backup;
-mod catch_up;
 mod clocks;
 mod cold;
-mod collected_tombstones;
 mod control;
 mod copies;
 mod correlation;

@@ -1,6 +1,6 @@
 //! A member that restarts from a snapshot that it took while it served.
 
-use crate::faults::{WRITERS, wait_until_whole};
+use crate::faults::wait_until_whole;
 use crate::users::read_as_user;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -8,6 +8,8 @@ use std::path::Path;
 use troupe_harness::home::find;
 use troupe_harness::load::{Load, check_all, for_a_while};
 use troupe_harness::{Cluster, now_ms};
+
+const WRITERS: usize = 8;
 
 #[test]
 fn a_node_that_is_restored_from_a_snapshot_costs_no_write_and_revives_nothing() {
