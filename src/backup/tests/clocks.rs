@@ -9,6 +9,7 @@ use crate::{
     BackupError, BackupTime, Cluster, PartitionFilter, Restore, RestoreMode, RestoreOptions,
     RestoreReport, RestoreTime, Retention,
 };
+use object_store::ObjectStoreExt;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::{WallMs, simulate_clocks};
@@ -133,6 +134,29 @@ async fn a_deleted_key_stays_deleted_whichever_clock_was_wrong() {
         assert_eq!(report.keys, ["kept"], "deleted at {deleted}");
         assert_eq!(report.warnings.concat().contains("future"), deleted > now);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_plan_warns_of_a_later_backup_whose_revocations_cannot_be_read() {
+    let world = World::new(1);
+    world
+        .cluster
+        .keys
+        .replace(["kept", "deleted"].map(access_key).into());
+    let before = world.create().await.unwrap().time;
+    world.cluster.keys.borrow_mut().pop();
+    world.create().await.unwrap();
+    world.create().await.unwrap();
+
+    let last = newest(&world).await;
+    let catalog = Name::Catalog(last.run, last.contents).to_string();
+    world.store.delete(&catalog.into()).await.unwrap();
+
+    // The backup between the two still shows the deletion.
+    let report = planned(&world, before).await;
+    assert_eq!(report.keys, ["kept"]);
+    let warning = format!("The backup of {} cannot be read", last.time);
+    assert!(report.warnings.concat().contains(&warning), "{report:?}");
 }
 
 #[tokio::test(start_paused = true)]
