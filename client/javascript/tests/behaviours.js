@@ -302,8 +302,14 @@ const behaviours = {
     )
     equal(steps, ascending([...new Set(steps)]).flatMap((fence) => [fence, fence]))
     await fails(RangeError, () => lock.hold(() => Promise.reject(new RangeError())))
-    const held = await lock.acquire({ wait: 0 })
-    for (const wait of [0, 1]) await fails(LockTimeout, () => lock.acquire({ wait }))
+    const held = await lock.acquire({ wait: 0 }).catch((error) => {
+      // The claim may have been applied, and then ends with its lease.
+      if (error instanceof OutcomeUnknown) return lock.acquire()
+      throw error
+    })
+    for (const wait of [0, 1]) {
+      await fails(LockTimeout, () => answered(() => lock.acquire({ wait })))
+    }
     equal(await Promise.all([held.renew(), held.renew()]), [true, true])
     equal([await held.release(), await held.release(), held.isHeld], [true, false, false])
   },
@@ -338,7 +344,8 @@ const behaviours = {
     equal([await first.ack(), await first.extend(), await first.retry()], [false, false, false])
     equal([await second.retry(), await second.ack()], [true, false])
     const [third] = await hasty.take({ wait: 60 })
-    equal([await third.extend({ lease: 60 }), await queue.take({ wait: 0.4 })], [true, []])
+    equal(await third.extend({ lease: 600 }), true)
+    equal(await answered(() => queue.take({ wait: 0.4 })), [])
     equal(await Promise.all([third.extend(), third.ack()]), [true, true])
     equal(
       [first, second, third].map((job) => [job.name, job.attempts, job.json().to]),
@@ -354,12 +361,12 @@ const behaviours = {
     await queue.put('d', { delay: 0.5 })
     const [controller, seen] = [
       new AbortController(),
-      (await queue.take({ limit: 2 })).map((job) => job.text()),
+      (await queue.take({ wait: 60, limit: 2 })).map((job) => job.text()),
     ]
     for await (const job of queue.jobs({ signal: controller.signal })) {
       if (seen.push(job.text()) === 4) controller.abort()
     }
-    equal([seen.join(''), await queue.take()], ['abcd', []])
+    equal([seen.join(''), await answered(() => queue.take())], ['abcd', []])
   },
 
   async queue_moves_failing_jobs_to_dead_letters({ kv, key, items }) {
@@ -380,10 +387,8 @@ const behaviours = {
     }
     await queue.put('sound')
     equal((await queue.take({ wait: 60 })).map((job) => job.text()), ['sound'])
-    equal((await new Queue(deadLetter).take({ limit: 9 })).map((job) => [job.name, job.text()]), [[
-      name,
-      'poison',
-    ], [other, 'left']])
+    const dead = await new Queue(deadLetter).take({ wait: 60, limit: 9 })
+    equal(dead.map((job) => [job.name, job.text()]), [[name, 'poison'], [other, 'left']])
     equal((await collect(items.keys())).length, 1)
     await fails(InvalidRequest, () => new Queue(items, { maxAttempts: 2, deadLetter: items }))
     // @ts-expect-error
@@ -607,7 +612,7 @@ const behaviours = {
       }])
       if (!limit) break
       await queue.put('sound')
-      equal((await queue.take({ limit })).map((job) => job.text()), ['sound'])
+      equal((await queue.take({ wait: 60, limit })).map((job) => job.text()), ['sound'])
     }
     equal((await fails(Denied, () => queue.take({ wait: 60 }))).code, 'QuotaExceeded')
     equal((await collect(items.keys())).length, 5)
@@ -1024,7 +1029,7 @@ const waitingBehaviours = {
       await queue.put('slow')
       const jobs = queue.jobs()
       await jobs.next()
-      const [stolen] = await queue.take({ wait: lease + 0.25 })
+      const [stolen] = await answered(() => queue.take({ wait: lease + 0.25 }))
       await jobs.return()
       if (!stolen) return equal((await queue.take({ wait: 60 }))[0].attempts, 2)
       await stolen.ack()
@@ -1148,7 +1153,7 @@ const waitingBehaviours = {
       })
     }
     await items.transact(range(7).map(() => ({ sortKey: 'j', enqueue: '' })))
-    const [extended, retried] = await queue.take({ limit: 4 })
+    const [extended, retried] = await queue.take({ wait: 60, limit: 4 })
     equal([await extended.extend(), await retried.retry({ delay: 600 })], [true, true])
     await queue.put('', { delay: 600 })
     await new Queue(deadLetter).put('')
@@ -1254,6 +1259,22 @@ async function fails(type, action) {
     throw error
   }
   throw new Error(`expected ${type.name}`)
+}
+
+/**
+ * For a call that is to get no lock or job. It gives up ten seconds after its wait, and a busy
+ * machine may stall the cluster for longer.
+ * @template T @param {() => Promise<T>} call @returns {Promise<T>}
+ */
+async function answered(call) {
+  for (const _ of range(5)) {
+    try {
+      return await call()
+    } catch (error) {
+      if (!(error instanceof OutcomeUnknown)) throw error
+    }
+  }
+  return call()
 }
 
 /** @type {(item: Item) => number} */

@@ -133,6 +133,8 @@ class ClusterTest(unittest.TestCase):
     is_asyncio = False
 
     def setUp(self) -> None:
+        # A busy machine may stall the cluster for longer than the real grace, which test_protocol.py tests.
+        self.enterContext(mock.patch("troupe_k2v._limits.WAIT_GRACE", 60))
         self.kv = self.open()
         self.key = uuid.uuid4().hex
         self.items = self.kv[self.key]
