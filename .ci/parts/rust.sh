@@ -27,11 +27,13 @@ advisories() {
 
 # The profile keeps these two parts out of the folder of the tests' build, which cargo locks.
 lints() {
-    cargo clippy --profile checked --workspace --lib --bins --tests --test '*' --bench '*' --all-features -- -D warnings
+    cargo clippy --profile checked --workspace --lib --bins --tests --test '*' --bench '*' --all-features -- -Dwarnings
 }
 
 docs() {
-    RUSTDOCFLAGS="-D warnings" cargo doc --profile checked --workspace --no-deps --all-features
+    # With what `cargo clippy` sets, cargo reuses the libraries that `lints` has checked.
+    RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ \
+        RUSTDOCFLAGS="-D warnings" cargo doc --profile checked --workspace --no-deps --all-features
 }
 
 # What the README's two commands build, and the test programs that run only by name.
@@ -75,6 +77,8 @@ tests() {
 slow_tests() {
     program
     select_ignored "a minute"
+    # A fifth of the rounds, because `seeds` has polls and crashes too. `timed` runs all of them.
+    export TROUPE_TEST_POLL_ROUNDS=4000 TROUPE_TEST_FOLLOWED_WRITES=2000 TROUPE_TEST_KILLS=10
     cargo test --workspace --tests --no-fail-fast -- --ignored "${skips[@]}"
 }
 

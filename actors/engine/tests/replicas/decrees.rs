@@ -61,7 +61,7 @@ async fn serves_throughout_a_stream(cluster: Cluster, far_flush: Duration) {
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "long: run `.ci/run simulator`"]
 fn a_distant_node_serves_during_a_stream_of_decrees_also_if_its_disk_cannot_keep_up() {
     for flush_ms in [0, 400] {
         with_nodes(3, 3, async |cluster| {

@@ -196,7 +196,7 @@ fn a_value_that_a_listing_lacks_does_not_return_from_a_replica_that_it_did_not_r
 }
 
 #[test]
-#[ignore = "slow: run `.ci/run`"]
+#[ignore = "long: run `.ci/run simulator`"]
 fn replicas_that_differ_in_more_keys_than_a_page_holds_are_read() {
     with_cluster(async |cluster| {
         cluster.sever(2);
