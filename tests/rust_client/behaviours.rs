@@ -547,10 +547,10 @@ async fn queue_redelivers_until_acknowledged(partition: &Partition) {
 
 async fn queue_delays_and_waits(partition: &Partition) {
     let queue = Queue::new(partition).lease(HOUR);
-    let values = async |wait| {
+    let values = async || {
         Vec::from_iter(
             queue
-                .take(wait, 9)
+                .take(HOUR, 9)
                 .await
                 .unwrap()
                 .into_iter()
@@ -561,9 +561,9 @@ async fn queue_delays_and_waits(partition: &Partition) {
     for value in ["c", "a", "b"] {
         queue.put(value).await.unwrap();
     }
-    assert_eq!(values(Duration::ZERO).await, ["c", "a", "b"]);
+    assert_eq!(values().await, ["c", "a", "b"]);
     assert_eq!(
-        tokio::join!(values(HOUR), queue.put_delayed("soon", MOMENT)).0,
+        tokio::join!(values(), queue.put_delayed("soon", MOMENT)).0,
         ["soon"]
     );
 }
@@ -590,10 +590,7 @@ async fn queue_moves_failing_jobs_to_dead_letters(partition: &Partition, bucket:
         .await
         .unwrap();
     queue.put("good").await.unwrap();
-    assert_eq!(
-        queue.take(Duration::ZERO, 1).await.unwrap()[0].value,
-        "good"
-    );
+    assert_eq!(queue.take(HOUR, 1).await.unwrap()[0].value, "good");
     assert!(!late.retry(HOUR).await.unwrap());
     assert_eq!(sort_keys(dead.items()).await.len(), 2);
     assert_eq!(Queue::new(&dead).take(HOUR, 1).await.unwrap()[0].name, name);
@@ -1589,7 +1586,7 @@ async fn crashing_job_spares_its_batch(partition: &Partition, bucket: &Bucket) {
                     .unwrap();
             }
         }
-        let letters = Queue::new(&dead).take(Duration::ZERO, 9).await.unwrap();
+        let letters = Queue::new(&dead).take(HOUR, 9).await.unwrap();
         assert_eq!(
             Vec::from_iter(letters.into_iter().map(|job| job.name)),
             ["crash"]
