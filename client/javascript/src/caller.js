@@ -238,7 +238,12 @@ export class Caller {
 
         const isRenewable = ENDED_CREDENTIALS.includes(error.code) && this.dropCredentials()
         const hasWaited = call.waitMs && performance.now() - beganAt >= WAITED_MIN_MS
-        if (isRenewable && hasWaited && call.cutShort && !attempts.unknown) return call.cutShort()
+        if (isRenewable && hasWaited && call.cutShort) {
+          if (!attempts.unknown) return call.cutShort()
+          // Only a copy tells what an earlier one has taken. It may outlast its credentials too.
+          attempts.checkDeadline(error)
+          continue
+        }
 
         const isSkewed = error.serverTime !== undefined
         if (isSkewed) this.#clockOffsetMs = error.serverTime * 1000 - Date.now()

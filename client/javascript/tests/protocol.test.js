@@ -411,6 +411,29 @@ test('a wait whose credentials end asks only for its rest', () => {
   }, { credentials: () => KEY })
 })
 
+test('a take that broke off outlasts many credentials until its deadline', async () => {
+  const bodies = []
+  const real = performance.now.bind(performance)
+  let waitedMs = 0
+  let issued = 0
+  const answer = (url, { body }) => {
+    if (isProbe(url)) return new Response('[]')
+    if (bodies.push(body) === 1) throw new TypeError('terminated')
+    waitedMs += 3000
+    return bodies.length === 9 && body.includes('served')
+      ? new Response('{"items": [{"sk": "a", "v": ["eA=="]}]}')
+      : new Response('{"code": "ExpiredToken"}', { status: 403 })
+  }
+  performance.now = () => real() + waitedMs
+  await answeredBy(answer, async (kv) => {
+    assert.equal((await kv.partition('p').take({ prefix: 'served', wait: 30 })).length, 1)
+    assert.deepEqual([new Set(bodies).size, issued], [1, 8])
+
+    bodies.length = 0
+    await assert.rejects(kv.partition('p').take({ wait: 30 }), OutcomeUnknown)
+  }, { credentials: () => (issued++, { ...KEY }) }).finally(() => delete performance.now)
+})
+
 test('expired credentials are renewed by their function', () => {
   let issued = 0
   const expired = () => new Response('{"code": "ExpiredToken"}', { status: 403 })

@@ -214,20 +214,29 @@ class Protocol(unittest.TestCase):
             self.assertEqual(len(kv["p"].take(wait=30)), 1)
         self.assertEqual((asked, credentials.call_count), (sorted(set(asked), reverse=True), 4))
 
-    def test_a_take_with_an_unknown_outcome_outlasts_many_credentials_under_one_id(self) -> None:
-        bodies = []
+    @mock.patch("troupe_k2v._limits.WAITED_MIN", 0.05)
+    def test_a_take_that_broke_off_outlasts_many_credentials_until_its_deadline(self) -> None:
+        bodies: list[bytes] = []
         expired = b'HTTP/1.1 403 Forbidden\r\nconnection: close\r\n\r\n{"code": "ExpiredToken", "message": ""}'
-        answers = [b"HTTP/1.1 502 Bad\r\nconnection: close\r\n\r\n", expired, expired]
 
         def answer(body: bytes) -> list[bytes]:
             bodies.append(body)
+            if len(bodies) == 1:
+                return []
             time.sleep(0.05)
-            return [answers.pop(0)] if answers else [OK, b'\r\n{"items": [{"sk": "a", "v": ["eA=="]}]}']
+            is_served = len(bodies) == 9 and b"served" in body
+            return [OK, b'\r\n{"items": [{"sk": "a", "v": ["eA=="]}]}'] if is_served else [expired]
 
-        kv = self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", lambda: KEY))
-        with mock.patch("troupe_k2v._limits.WAITED_MIN", 0.05):
-            self.assertEqual(len(kv["p"].take(wait=30)), 1)
-        self.assertEqual(bodies, [bodies[0]] * 4)
+        endpoint = f"http://{self.serve(answer)}"
+        credentials = mock.Mock(side_effect=lambda: k2v.Credentials("id", "secret"))
+        kv = self.enterContext(k2v.Bucket("b", endpoint, credentials))
+        self.assertEqual(len(kv["p"].take(prefix="served", wait=30)), 1)
+        self.assertEqual((len(set(bodies)), credentials.call_count), (1, 8))
+
+        bodies.clear()
+        hasty = self.enterContext(k2v.Bucket("b", endpoint, credentials, deadline=0.5))
+        with self.assertRaises(k2v.OutcomeUnknown):
+            hasty["p"].take(wait=0.5)
 
     def test_a_lease_ends_while_the_machine_is_suspended(self) -> None:
         node = mock.Mock(return_value=[OK, b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}'])

@@ -199,10 +199,10 @@ class Attempts:
         timeout = self._timeout + self._waits
         if not self._has_id:
             return timeout
-        return min(timeout, max(limits.ATTEMPT_TIMEOUT_MIN, min(self._share + self._waits, self._remaining())))
+        return min(timeout, max(limits.ATTEMPT_TIMEOUT_MIN, min(self._share + self._waits, self.remaining())))
 
     def pause(self) -> Pause:
-        longest = min(limits.BACKOFF_MAX, self._remaining()) if self._has_id else limits.BACKOFF_MAX
+        longest = min(limits.BACKOFF_MAX, self.remaining()) if self._has_id else limits.BACKOFF_MAX
         return replace(backoff(self.failures, limits.BACKOFF_BASE, longest), cause=self._last)
 
     def raise_if_final(self, error: K2VError, knows_cluster: bool) -> None:
@@ -223,10 +223,11 @@ class Attempts:
     def _may_repeat(self, knows_cluster: bool) -> bool:
         has_attempts = self.failures < limits.ATTEMPTS_MAX
         if self._has_id:
-            return self._remaining() > 0 and (self.was_received or knows_cluster or has_attempts)
+            return self.remaining() > 0 and (self.was_received or knows_cluster or has_attempts)
         return has_attempts and not (self.unknown and self._call.safety is Safety.SINGLE_WRITE)
 
-    def _remaining(self) -> float:
+    def remaining(self) -> float:
+        """Seconds until the deadline of the call."""
         return max(0, self._ends_at - time.monotonic())
 
 
@@ -359,12 +360,15 @@ class Caller:
                     try:
                         return (yield from attempt(endpoint, copy, attempts.timeout(), stays))
                     except (Denied, InvalidRequest) as refusal:
-                        if call.waits and call.cut_short and time.monotonic() - sent_at >= limits.WAITED_MIN:
-                            # Only a copy tells what an earlier one has taken, and it may outlast its credentials too.
-                            corrected.clear()
-                            if not attempts.unknown and self._renews(refusal, credentials):
+                        has_waited = call.waits and time.monotonic() - sent_at >= limits.WAITED_MIN
+                        if has_waited and call.cut_short and self._renews(refusal, credentials):
+                            if not attempts.unknown:
                                 result: T = call.cut_short()
                                 return result
+                            # Only a copy tells what an earlier one has taken, and it may outlast its credentials too.
+                            if attempts.remaining():
+                                break
+                            raise
                         if type(refusal) in corrected or not self._correct(refusal, credentials, attempts):
                             raise
                         corrected.add(type(refusal))
