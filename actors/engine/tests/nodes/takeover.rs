@@ -1,8 +1,11 @@
 //! How long one fault may stop the transactions of the nodes that it has not struck.
 
+use crate::machine::Machine;
 use crate::plan::{Episode, Event};
 use crate::run::{Promise, Run};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::limits::PING_INTERVAL_MS;
+use troupe_engine::Engine;
 
 /// What `docs/reference/guarantees.md` allows for each fault.
 const FAULT_MS: u64 = 5000;
@@ -10,12 +13,20 @@ const FAULT_MS: u64 = 5000;
 /// What it adds: five undisturbed transactions, on the slowest links and disks of the scenario.
 const FIVE_TRANSACTIONS_MS: u64 = 5 * 300;
 
+/// The part of [`FAULT_MS`] that a fault may cost later, when a disk's probation ends and its
+/// node leads again. That can fall into the next fault.
+const RETURN_MS: u64 = FAULT_MS / 2;
+
 /// Lasts as long as its fault.
 pub(crate) struct Takeover {
     fault: Episode,
     began_ms: u64,
     /// How long each slow call has waited, by its machine and its beginning.
     slow_calls: BTreeMap<usize, BTreeMap<u64, u64>>,
+    /// The machines whose disks have recovered from an earlier fault, and still rank lower.
+    on_probation: BTreeSet<usize>,
+    /// When a machine has last left `on_probation`.
+    returned_ms: Option<u64>,
 }
 
 impl Takeover {
@@ -24,11 +35,14 @@ impl Takeover {
             fault: fault.clone(),
             began_ms: run.now_ms(),
             slow_calls: BTreeMap::new(),
+            on_probation: BTreeSet::new(),
+            returned_ms: None,
         }
     }
 
-    pub(crate) fn check(&mut self, run: &Run) {
+    pub(crate) fn check(&mut self, run: &Run, machines: &[Machine]) {
         self.check_failures(run);
+        self.note_returns(run, machines);
 
         let event = self.fault.event;
         for (machine, since_ms) in run.oracles.bank.borrow().waiting() {
@@ -36,6 +50,14 @@ impl Takeover {
             let is_victim = self.fault.machines.contains(&machine) && event != Event::LinkDropout;
             let waited_ms = run.now_ms() - since_ms.max(self.began_ms);
             if is_victim || waited_ms <= FIVE_TRANSACTIONS_MS {
+                continue;
+            }
+
+            // Two nodes lead until a ping has told the substitute of the return.
+            let meets_return = self
+                .returned_ms
+                .is_some_and(|returned_ms| since_ms <= returned_ms + PING_INTERVAL_MS);
+            if meets_return && waited_ms <= RETURN_MS {
                 continue;
             }
 
@@ -56,6 +78,17 @@ impl Takeover {
                 );
             }
         }
+    }
+
+    fn note_returns(&mut self, run: &Run, machines: &[Machine]) {
+        let was_slow = |engine: &Engine| engine.shards.committer().health().was_slow;
+        let on_probation = (0..machines.len())
+            .filter(|number| machines[*number].with_engine(was_slow) == Some(true))
+            .collect();
+        if !self.on_probation.is_subset(&on_probation) {
+            self.returned_ms = Some(run.now_ms());
+        }
+        self.on_probation = on_probation;
     }
 
     /// Once the others have noticed that a node is gone, they serve every call.

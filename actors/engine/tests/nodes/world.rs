@@ -394,7 +394,7 @@ impl World {
             }
             self.give_turns();
             if let Some(takeover) = &mut self.takeover {
-                takeover.check(&self.run);
+                takeover.check(&self.run, &self.machines);
             }
             if let Some(panic) = trace::take_panic() {
                 self.run.fail(Promise::NothingPanics, panic);
