@@ -146,7 +146,8 @@ def load(page, url: str, module: str) -> None:
             page.goto(url)
             return page.evaluate(f"import('/{module}').then(() => null)")
         except Error as error:
-            if "ERR_NETWORK_CHANGED" not in f"{error} {failures}":
+            # The error page of a dropped attempt may arrive late, and interrupt the next one.
+            if "ERR_NETWORK_CHANGED" not in f"{error} {failures}" and "chrome-error://" not in str(error):
                 raise
 
 
