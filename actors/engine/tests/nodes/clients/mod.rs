@@ -264,8 +264,10 @@ impl Client {
 
         let run = &self.run;
         durable::check_transaction(run, &transaction, &outcome);
+        // Of two copies, the one that keeps running is no majority.
         if let Err(WriteError::Unknown(cause)) = &outcome
             && run.plan.only_restarts()
+            && run.plan.copies() != 2
         {
             run.fail(Promise::OutcomesAreKnown, cause);
         }
