@@ -488,6 +488,9 @@ async fn concurrent_requests_share_writes_to_the_socket() {
     for outcome in asked {
         assert_eq!(outcome.await, Ok("x".into()));
     }
+
+    // A link counts the frames of a read after it has delivered them, and before its next read.
+    assert_eq!(second.node.ask(first.node.id, "x").await, Ok("x".into()));
     let after = second.tcp.traffic();
     let frames = after.frames_sent - before.frames_sent;
     let writes = after.writes - before.writes;
