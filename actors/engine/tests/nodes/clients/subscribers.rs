@@ -144,6 +144,8 @@ impl<P: Clone + Send> Device<P> {
             }
             if self.is_ready.load(Relaxed) {
                 self.check(run, connected);
+                // If it starts over later, that listing has the whole bound again.
+                pages = 0;
             }
 
             if outcome? {
