@@ -125,6 +125,11 @@ install_conda() { # PROGRAM PACKAGE
     }
 }
 
+# Without conda-forge it is built from its source, which takes minutes.
+provide_cargo_deny() {
+    provide_conda cargo-deny || cargo install --quiet --locked --debug --target-dir "$scratch" cargo-deny
+}
+
 # Makes `docker compose` work, if need be with the oldest version that docs/how-to/compose.md names.
 provide_compose() {
     ! docker compose version >/dev/null 2>&1 || return 0

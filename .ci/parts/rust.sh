@@ -12,7 +12,8 @@ formatting() {
 }
 
 licences() {
-    cargo metadata --format-version 1 --all-features --locked | python3 tests/tidy/licences.py deny.toml
+    provide_cargo_deny
+    cargo deny --workspace --locked check licenses bans sources
 }
 
 # Known vulnerabilities of dependencies, where RustSec's database can be fetched.
@@ -21,7 +22,7 @@ advisories() {
         skip "advisories" "git cannot reach RustSec's database from here"
         return
     fi
-    provide_conda cargo-deny || cargo install --quiet --locked --debug --target-dir "$scratch" cargo-deny
+    provide_cargo_deny
     cargo deny --workspace --locked check advisories
 }
 
@@ -31,9 +32,7 @@ lints() {
 }
 
 docs() {
-    # With what `cargo clippy` sets, cargo reuses the libraries that `lints` has checked.
-    RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ \
-        RUSTDOCFLAGS="-D warnings" cargo doc --profile checked --workspace --no-deps --all-features
+    RUSTDOCFLAGS="-D warnings" cargo doc --profile checked --workspace --no-deps --all-features
 }
 
 # What the README's two commands build, and the test programs that run only by name.
