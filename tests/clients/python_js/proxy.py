@@ -3,6 +3,7 @@
     POST /endpoint/SCRIPT[?NODE]   answers with the URL of a new endpoint before the node at this host and port
     POST /script/PORT/SCRIPT       gives the endpoint with this port another script
     POST /writes/PORT              answers with the number of writes that have arrived there
+    POST /pipelines/PORT           answers with the number of Pipelines that have arrived there
     POST /cut/PORT                 breaks the event streams that are open there
     POST /certificate              answers with the path of the certificate that docs/how-to/tls.md makes
 
@@ -10,6 +11,7 @@ A script such as `lose,pass,deny+` has a fault for each write in turn. With `+` 
 writes pass. After `all:`, reads meet the faults too. The script `dead` refuses connections, and `silent` is `all:freeze`.
 The endpoint `tls` is an `https` one with that certificate. `alert` and `bad-request` answer the first bytes of a
 connection and reset it, as other servers' TLS ports do with plain HTTP.
+A Pipeline meets one fault, and each of its Transacts counts as a write.
 
     pass          none
     freeze        holds this request and all later ones, like a stopped process; a client that stays gets 403 in the end
@@ -20,19 +22,22 @@ connection and reset it, as other servers' TLS ports do with plain HTTP.
     refuse        answers 503 with `x-troupe-applied: no`
     unavailable   answers 503 without it
     full, deny    answer 507 and 403
+    old, large    answer a Pipeline with 400, as a server without that call does, and with 413
     skew          answers that it is an hour earlier
     portal        answers 200 with HTML, dated 1970; `redirect`, `missing` and `blocked` do so with 302, 404 and 403
 
 The node gets the request in the others:
 
     lose          closes the connection instead of answering
+    cut-N         closes it after N bytes of the answer's body
+    hold          holds the answer until the endpoint gets another script
     bad-gateway   answers 502
     garble        answers 200 with HTML
     gate          holds a request whose body has the word "gated", until the endpoint gets another script
     far           adds 100 ms
     thin          passes the request's body and the answer's at 256 kbit/s
     repeat        sends the request twice, and passes the second answer on
-    trace         answers 400 without `traceparent`, and otherwise rewrites that header
+    trace         answers 400 if a call has no `traceparent`, and otherwise rewrites that header
     limit         answers 414 to a URL, and 431 to a header, of more than 2,048 bytes
     compress      compresses JSON if the request accepts gzip, and turns every `ETag: "x"` into `W/"x-gzip"`
     plain         drops Troupe's headers from the answer
@@ -79,8 +84,14 @@ REFUSALS = {
     "missing": (404, PAGE, b"<h1>Not Found</h1>"),
     "blocked": (403, PAGE, b"<h1>Forbidden</h1>"),
 }
+PIPELINE_REFUSALS = {
+    "old": (400, [], b'{"code": "InvalidRequest", "message": ""}'),
+    "large": (413, [], b'{"code": "EntityTooLarge", "message": ""}'),
+}
 RAW_ANSWERS = {"alert": b"\x15\x03\x03\x00\x02\x02\x32", "bad-request": b"HTTP/1.0 400 Bad Request\r\n\r\nNo.\n"}
-OTHER_FAULTS = "pass reset skew lose bad-gateway garble gate far thin repeat trace limit compress plain misdate".split()
+OTHER_FAULTS = (
+    "pass reset skew lose cut- hold bad-gateway garble gate far thin repeat trace limit compress plain misdate"
+).split()
 
 
 class Script:
@@ -89,7 +100,8 @@ class Script:
         self.covers_reads, self.lasts = text.startswith("all:"), text.endswith("+")
         self.faults = text.removeprefix("all:").removesuffix("+").split(",")
         self.replaced = threading.Event()
-        assert set(self.faults) <= {*REFUSALS, *OTHER_FAULTS}, text
+        names = {fault.rstrip("0123456789") for fault in self.faults}
+        assert names <= {*REFUSALS, *PIPELINE_REFUSALS, *OTHER_FAULTS}, text
 
     def next_fault(self, is_write: bool) -> str:
         if not self.faults or not (is_write or self.covers_reads):
@@ -147,7 +159,13 @@ class RawAnswer(Handler):
 
 class FaultyProxy(Handler):
     def relay(self) -> None:
-        body, fault = self.body(), self.fault()
+        body = self.body()
+        is_pipeline = self.command == "POST" and "pipeline" in self.keywords()
+        # A client that cancels its calls may leave a part of the body.
+        self.entries = json.loads(body)["entries"] if is_pipeline and body.endswith(b"]}") else []
+        script = self.server.script
+        fault = self.fault()
+
         while fault == "gate" and b"gated" in body and "gate" in (script := self.server.script).faults:
             script.replaced.wait()
         time.sleep({"freeze": FREEZE_SECONDS, "far": 0.1, "thin": len(body) / THIN_BYTES_PER_SECOND}.get(fault, 0))
@@ -157,7 +175,7 @@ class FaultyProxy(Handler):
             return self.connection.close()
         if refusal := self.refusal(fault):
             return self.answer(refusal[0], [*OPEN_TO_PAGES, *refusal[1]], *refusal[2:])
-        if fault == "trace":
+        if fault == "trace" and not self.entries:
             self.headers.replace_header("traceparent", f"{self.headers['traceparent'][:36]}{secrets.token_hex(8)}-01")
         with closing(http.client.HTTPConnection(self.server.node)) as node:
             response = self.forward(node, body)
@@ -172,8 +190,14 @@ class FaultyProxy(Handler):
             headers = [(name, value) for name, value in headers if not name.startswith("x-troupe-")]
         if fault == "misdate":
             headers = [(name, "Fri, 01 Jan 2100 00:00:00 GMT" if name == "date" else value) for name, value in headers]
+        if fault == "hold":
+            script.replaced.wait()
         if fault == "lose":
             self.close_connection = True
+        elif fault.startswith("cut-"):
+            self.close_connection = True
+            self.begin(response.status, headers, ("content-length", str(len(content))))
+            self.wfile.write(content[: int(fault.removeprefix("cut-"))])
         elif fault == "garble":
             self.answer(200, OPEN_TO_PAGES, b"<html>")
         elif fault == "bad-gateway":
@@ -190,21 +214,27 @@ class FaultyProxy(Handler):
 
     do_GET = do_HEAD = do_PUT = do_DELETE = do_POST = do_SEARCH = do_OPTIONS = relay
 
+    def keywords(self) -> set[str]:
+        return set(parse_qs(urlsplit(self.path).query, keep_blank_values=True))
+
     def fault(self) -> str:
         """The fault that this request meets. A browser's preflight meets only `limit`."""
         if self.command == "OPTIONS":
             return "limit" if "limit" in self.server.script.faults else "pass"
-        keywords = parse_qs(urlsplit(self.path).query, keep_blank_values=True).keys()
-        is_write = self.command not in ("GET", "SEARCH") and not keywords & {"search", "watch", "poll_range"}
+        is_write = self.command not in ("GET", "SEARCH") and not self.keywords() & {"search", "watch", "poll_range"}
+        writes = sum("transact" in entry for entry in self.entries) if self.entries else is_write
         with self.server.lock:
-            self.server.writes += is_write
-            return self.server.script.next_fault(is_write)
+            self.server.writes += writes
+            self.server.pipelines += bool(self.entries)
+            return self.server.script.next_fault(writes > 0)
 
     def refusal(self, fault: str) -> tuple | None:
         """The status, the headers and perhaps the body with which the proxy answers instead of the node."""
         if fault == "skew":
             return 403, [], json.dumps({"code": "RequestTimeTooSkewed", "serverTime": int(time.time()) - 3600}).encode()
-        if fault == "trace" and "traceparent" not in self.headers:
+        if self.entries and fault in PIPELINE_REFUSALS:
+            return PIPELINE_REFUSALS[fault]
+        if fault == "trace" and any("traceparent" not in call for call in self.entries or [self.headers]):
             return 400, [], b'{"code": "InvalidRequest", "message": ""}'
         if fault == "limit" and len(self.path) > LINE_BYTES_MAX:
             return 414, []
@@ -230,7 +260,7 @@ class FaultyProxy(Handler):
         headers = [(name, value) for name, value in response.getheaders() if name.lower() != "etag"]
         if etag := response.headers["etag"]:
             headers.append(("etag", f'W/{etag[:-1]}-gzip"'))
-        is_json = response.headers.get_content_type() == "application/json"
+        is_json = response.headers.get_content_type() in ("application/json", "application/x-ndjson")
         if content and is_json and "gzip" in self.headers.get("accept-encoding", ""):
             headers.append(("content-encoding", "gzip"))
             content = gzip.compress(content)
@@ -259,7 +289,9 @@ class Control(Handler):
             return self.with_tls(self.endpoint("pass"))
         else:
             node = urlsplit(self.path).query or self.server.node
-            endpoint = serve(FaultyProxy, node=node, script=Script(script), lock=threading.Lock(), writes=0, streams=[])
+            endpoint = serve(
+                FaultyProxy, node=node, script=Script(script), lock=threading.Lock(), writes=0, pipelines=0, streams=[]
+            )
             port = endpoint.server_port
         self.endpoints[port] = endpoint
         return f"http://127.0.0.1:{port}"
@@ -283,6 +315,9 @@ class Control(Handler):
 
     def writes(self, port: str) -> str:
         return str(self.endpoints[int(port)].writes)
+
+    def pipelines(self, port: str) -> str:
+        return str(self.endpoints[int(port)].pipelines)
 
     def cut(self, port: str) -> None:
         for connection in list(self.endpoints[int(port)].streams):
