@@ -4,6 +4,7 @@ tests/clients/python_js/cluster.py provides the cluster. `unittest` runs the cla
 """
 
 import asyncio
+import enum
 import inspect
 import itertools
 import json
@@ -31,6 +32,7 @@ from urllib.error import HTTPError
 
 import troupe_k2v as k2v
 from troupe_k2v import DELETE, NEVER, AsyncBucket, Bucket, Credentials, Item, Op, Write
+from troupe_k2v.adapters._namespace import sort_key as adapter_key
 
 T = TypeVar("T")
 
@@ -197,6 +199,22 @@ class Behaviours(ClusterTest):
         for key in ("", "\ud800"):
             self.assertRaises(k2v.InvalidRequest, self.kv[key].get, "a")
             self.assertRaises(k2v.InvalidRequest, self.items.get, key)
+
+    def test_members_of_enums_count_as_their_values(self) -> None:
+        def member(value: Any) -> Any:
+            return cast(Any, enum.Enum)("Kind", {"NAME": value}, type=type(value)).NAME
+
+        kv = self.open(key=Credentials(member(KEY.access_key_id), member(KEY.secret_access_key)))
+        items = kv[member(self.key)]
+        version = items.set(member("a"), member(b"1"))
+        self.assertEqual(repr(items.get(member("a"))), repr(self.items.get("a")))
+        items.insert(member("a"), member("2"), token=member(version.token), expires_in=member(600.5))
+        self.assertEqual(plain("GET", items.presign(member("a"), method=member("GET"))), "2")
+        self.assertEqual(len(list(kv.partitions(prefix=member(self.key), limit=member(1)))), 1)
+
+        self.make(k2v.RateLimit, member(5), member(600)).hit(member("b"))
+        self.assertEqual(list(self.items.keys()), ["a", "b/5/600000"])
+        self.assertEqual(adapter_key(member("a")), "=a")
 
     def test_insert_replaces_what_was_read(self) -> None:
         first = self.items.insert("a", "1")

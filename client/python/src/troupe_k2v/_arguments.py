@@ -2,13 +2,16 @@
 
 An optional bound, token, condition or expiry is left out, and is never `None`. A variable that is `None` by mistake
 would otherwise delete or overwrite more than was meant.
+
+Use what a check returns: it is a plain string or number. A subclass, such as an enum, may be formatted as its name in
+a URL and as its value in JSON.
 """
 
 import enum
 import math
 from collections.abc import Iterable
 from datetime import datetime, timedelta
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar, cast
 
 from . import _limits as limits
 from ._errors import InvalidRequest
@@ -52,9 +55,11 @@ ExpiresAt: TypeAlias = float | datetime | Never | Omitted
 
 
 def check(name: str, value: object, kind: type[T]) -> T:
+    if type(value) is kind:
+        return value
     if not isinstance(value, kind):
         raise _wrong_type(name, value, f"of type {kind.__name__}")
-    return value
+    return cast(T, str.__str__(value)) if isinstance(value, str) else value
 
 
 def key(name: str, value: object) -> str:
@@ -81,7 +86,7 @@ def count(name: str, value: object, *, least: int) -> int:
         raise _wrong_type(name, value, "a whole number")
     if value < least:
         raise InvalidRequest(f"{name} must be at least {least}, not {value}")
-    return value
+    return int.__int__(value)
 
 
 def integer(name: str, value: object) -> int:
@@ -168,7 +173,7 @@ def _unix_seconds(value: object) -> float:
 def _number(name: str, value: object, expected: str) -> float:
     if not isinstance(value, int | float) or isinstance(value, bool):
         raise _wrong_type(name, value, expected)
-    return value
+    return int.__int__(value) if isinstance(value, int) else float.__float__(value)
 
 
 def _too_long(name: str, number: float, longest: str) -> InvalidRequest:

@@ -63,9 +63,9 @@ class BaseBucket:
 
         `traceparent` is called for each request, and returns the W3C trace context for the nodes' logs, or `None`.
         """
-        self.name = name
         endpoints = endpoints.split(",") if isinstance(endpoints, str) else endpoints
         self._caller = Caller(name, endpoints, credentials, region, timeout, deadline, tls, traceparent)
+        self.name = self._caller.bucket
 
     @classmethod
     def from_url(cls, url: str, name: str | Omitted = OMITTED, **options: Unpack[Options]) -> Self:

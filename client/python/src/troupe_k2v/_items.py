@@ -169,7 +169,7 @@ Change: TypeAlias = ItemChanged | Reset | Prune | Ready | CursorMoved
 
 def encode_text(text: str) -> bytes:
     try:
-        return text.encode()
+        return str.encode(text)
     except UnicodeEncodeError:
         raise InvalidRequest("a string has a lone surrogate, which UTF-8 cannot encode") from None
 
@@ -178,7 +178,7 @@ def encode_value(value: object) -> bytes:
     if value is None:
         raise InvalidRequest("None is not a value: to delete, call `delete`, or give `DELETE` in an update or a batch")
     if isinstance(value, bytes | bytearray | memoryview):
-        return bytes(value)
+        return value if type(value) is bytes else memoryview(value).tobytes()
     if isinstance(value, str):
         return encode_text(value)
     try:

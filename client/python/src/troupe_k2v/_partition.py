@@ -33,7 +33,7 @@ class BasePartition:
     key: str
 
     def __post_init__(self) -> None:
-        arguments.check("the partition key", self.key, str)
+        object.__setattr__(self, "key", arguments.check("the partition key", self.key, str))
 
     def presign(
         self, sort_key: str, *, method: Literal["GET", "HEAD", "PUT", "DELETE"] = "GET", expires_in: Duration = 3600
@@ -52,7 +52,8 @@ class BasePartition:
 
 def get(self: BasePartition, sort_key: str) -> Steps[Item]:
     """Reads an item. A missing one has no values, but a token and an ETag like any other."""
-    call = Call("GET", Safety.READ, self.key, {"sort_key": arguments.key("the sort key", sort_key)}, AS_JSON)
+    sort_key = arguments.key("the sort key", sort_key)
+    call = Call("GET", Safety.READ, self.key, {"sort_key": sort_key}, AS_JSON)
     return self._caller.call(call, lambda answer: wire.read_item(self.key, sort_key, answer))
 
 
@@ -68,7 +69,8 @@ def poll(
     def parse(answer: Answer) -> Item | None:
         return None if answer.status == 304 else wire.read_item(self.key, sort_key, answer)
 
-    query = {"sort_key": arguments.key("the sort key", sort_key), "causality_token": arguments.key("token", token)}
+    sort_key = arguments.key("the sort key", sort_key)
+    query = {"sort_key": sort_key, "causality_token": arguments.key("token", token)}
     deadline = time.monotonic() + arguments.seconds("timeout", timeout)
     while True:
         seconds = max(1, min(math.ceil(deadline - time.monotonic()), limits.POLL_REQUEST_MAX))

@@ -116,7 +116,7 @@ class BaseQueue(Generic[J]):
         The list is empty only if none became due within `wait`. The leases of all its jobs run at once, and each
         job spends an attempt. So one that was taken before, or has only one attempt, comes alone.
         """
-        arguments.count("limit", limit, least=1)
+        limit = arguments.count("limit", limit, least=1)
         until = time.monotonic() + arguments.seconds_or_zero("wait", wait)
         return self._reporter.outlast(until, lambda: self._take_live(until, 1 if self._max_attempts == 1 else limit))
 

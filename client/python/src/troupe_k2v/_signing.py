@@ -27,11 +27,11 @@ class Credentials:
     session_token: str | None = field(default=None, repr=False)
 
     def __post_init__(self) -> None:
-        if "://" in arguments.key("access_key_id", self.access_key_id):
+        optional = [] if self.session_token is None else ["session_token"]
+        for name in ["access_key_id", "secret_access_key", *optional]:
+            object.__setattr__(self, name, arguments.key(name, getattr(self, name)))
+        if "://" in self.access_key_id:
             raise InvalidRequest("access_key_id is a URL: pass that to `Bucket.from_url`")
-        arguments.key("secret_access_key", self.secret_access_key)
-        if self.session_token is not None:
-            arguments.key("session_token", self.session_token)
 
 
 def percent_encode(text: str) -> str:

@@ -58,7 +58,7 @@ def follow(
     on_bytes: Callable[[], object] = lambda: None,
 ) -> Stream[Change]:
     if cursor is not None:
-        arguments.check("since", cursor, str)
+        cursor = arguments.check("since", cursor, str)
     arguments.check("prune", prune, bool)
     if on_interruption is not None:
         arguments.function("on_interruption", on_interruption)

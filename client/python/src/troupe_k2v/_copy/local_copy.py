@@ -263,12 +263,14 @@ class LocalCopy:
 
 
 def _key(sort_key: str) -> str:
-    encode_text(arguments.key("the sort key", sort_key))
+    sort_key = arguments.key("the sort key", sort_key)
+    encode_text(sort_key)
     return sort_key
 
 
 def _editable(sort_key: str) -> str:
-    if _key(sort_key).startswith(RECEIPTS):
+    sort_key = _key(sort_key)
+    if sort_key.startswith(RECEIPTS):
         raise InvalidRequest(f"keys that begin with {RECEIPTS} are LocalCopy's own")
     return sort_key
 

@@ -12,6 +12,7 @@ from typing import TypeVar
 from urllib.parse import quote
 
 from .. import Item, K2VError, Op, Result, _bucket, _partition
+from .._arguments import check
 from .._effects import Steps
 from .._limits import OPERATIONS_MAX
 from .._partition import BasePartition
@@ -37,6 +38,7 @@ def path(*names: str) -> str:
 
 
 def sort_key(key: str) -> str:
+    key = check("the key", key, str)
     data = key.encode(errors="replace")
     return f"={key}" if len(data) < SORT_KEY_BYTES_MAX and data.decode() == key else f"#{digest(key)}"
 
