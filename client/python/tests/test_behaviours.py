@@ -820,8 +820,9 @@ class Behaviours(ClusterTest):
 
 WORKER = """
 import asyncio, sys, troupe_k2v as k2v
+k2v._limits.STOP_GRACE = k2v._limits.POLL_REQUEST_MAX = 300
 def work(job):
-    print("started", flush=True)
+    print("attempt", job.attempts, flush=True)
     input()
 def blocking():
     for job in k2v.Queue(k2v.Bucket.from_env()[sys.argv[1]]):
@@ -937,10 +938,34 @@ class WaitingBehaviours(Behaviours):
         self.items.transact([Op.enqueue("first"), Op.enqueue("second")])
         command = [sys.executable, "-c", WORKER, self.key, str(self.is_asyncio)]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
-            self.assertEqual(worker.stdout and worker.stdout.readline(), b"started\n")
+            self.assertEqual(worker.stdout and worker.stdout.readline(), b"attempt 1\n")
             worker.terminate()
             self.assertEqual((worker.communicate(b"\n")[0], worker.returncode), (b"", -signal.SIGTERM))
         self.assertEqual((self.make(k2v.Queue).take()[0].text(), len(list(self.items.keys()))), ("second", 1))
+
+    def test_stopped_worker_costs_no_attempt(self) -> None:
+        def stopped(script: str, is_due: Callable[[str], object]) -> bytes:
+            """What a worker prints that is stopped once `is_due` holds for the port of its endpoint."""
+            port = (endpoint := control(f"/endpoint/{script}")).rpartition(":")[2]
+            command = [sys.executable, "-c", WORKER, self.key, str(self.is_asyncio)]
+            variables = os.environ | {"K2V_ENDPOINT": endpoint}
+            with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=variables) as worker:
+                while not is_due(port):
+                    time.sleep(0.05)
+                worker.terminate()
+                output = worker.communicate(b"\n", timeout=180)[0]
+            self.assertEqual(worker.returncode, -signal.SIGTERM)
+            return output
+
+        queue = self.make(k2v.Queue)
+        queue.put("on its way")
+        self.assertEqual(stopped("hold", lambda _: queue.stats().leased), b"attempt 1\n")
+        self.assertEqual(list(self.items.keys()), [])
+
+        # The proxy keeps the idle worker's take open at the node.
+        self.assertEqual(stopped("pass", lambda port: int(control(f"/writes/{port}"))), b"")
+        queue.put("later", delay=0.2)
+        self.assertEqual([job.attempts for job in queue.take(wait=60)], [1])
 
     def test_sigterm_ends_the_loop_of_an_idle_worker_that_survives_it(self) -> None:
         program = f"{SURVIVED_SIGTERM}{WORKER}print('ended')"
@@ -1107,6 +1132,22 @@ class Phase1Asyncio(WaitingBehaviours):
                 await asyncio.gather(polls, inserts)
 
         asyncio.run(burst())
+
+    @mock.patch.multiple("troupe_k2v._limits", CALLS_MAX=1, WAIT_GRACE=0.5)
+    def test_unsent_claim_is_unavailable(self) -> None:
+        port = (endpoint := control("/endpoint/gate+")).rpartition(":")[2]
+
+        async def claim_behind_a_call() -> None:
+            async with AsyncBucket(self.kv.name, endpoint, KEY, timeout=600) as kv:
+                ahead = asyncio.create_task(kv[self.key].insert("gated", ""))
+                await asyncio.sleep(0)
+                with self.assertRaises(k2v.Unavailable):
+                    await k2v.AsyncLock(kv[self.key], "lock").acquire(wait=0)
+                control(f"/script/{port}/pass")
+                await ahead
+
+        asyncio.run(claim_behind_a_call())
+        self.assertEqual(list(self.items.keys()), ["gated"])
 
     @mock.patch.multiple("troupe_k2v._limits", CALLS_MAX=1, POLL_REQUEST_MAX=600)
     def test_waiter_for_a_lock_holds_no_place_in_line(self) -> None:

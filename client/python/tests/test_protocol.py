@@ -394,15 +394,19 @@ class Protocol(unittest.TestCase):
     def test_frozen_nodes_end_a_finite_wait_after_the_grace(self) -> None:
         listeners = [self.enterContext(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
         endpoints = [f"http://127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
-        items = self.enterContext(k2v.Bucket("b", endpoints, KEY))["p"]
-        for wait in (k2v.Lock(items, "l").acquire, k2v.Queue(items).take):
-            self.assertRaisesRegex(k2v.OutcomeUnknown, "within its wait", wait, wait=0.1)
+        # Of several endpoints, each gets a probe before it gets the write.
+        for used, error in ((endpoints, k2v.Unavailable), (endpoints[:1], k2v.OutcomeUnknown)):
+            items = self.enterContext(k2v.Bucket("b", used, KEY))["p"]
+            for wait in (k2v.Lock(items, "l").acquire, k2v.Queue(items).take):
+                self.assertRaisesRegex(error, "within its wait", wait, wait=1)
 
-        @mock.patch("troupe_k2v._limits.CALLS_MAX", 0)
-        async def behind_other_calls() -> None:
-            await k2v.AsyncLock(k2v.AsyncBucket("b", endpoints, KEY)["p"], "l").acquire(wait=0.1)
-
-        self.assertRaisesRegex(k2v.OutcomeUnknown, "within its wait", asyncio.run, behind_other_calls())
+    @mock.patch("troupe_k2v._limits.WAIT_GRACE", 2)
+    def test_a_wait_whose_writes_were_all_refused_is_unavailable(self) -> None:
+        refusal = b"HTTP/1.1 503 No\r\nconnection: close\r\nx-troupe-applied: no\r\n\r\n"
+        items = self.enterContext(k2v.Bucket("b", f"http://{self.serve(lambda _: [refusal])}", KEY))["p"]
+        # The wait ends in the first pause.
+        with mock.patch("random.random", lambda: 1000):
+            self.assertRaisesRegex(k2v.Unavailable, "within its wait", k2v.Lock(items, "l").acquire, wait=0)
 
     @mock.patch("troupe_k2v._limits.WAIT_GRACE", 2)
     def test_a_wait_that_ends_among_refusals_names_the_last(self) -> None:

@@ -285,26 +285,26 @@ class AsyncQueue(_queue.BaseQueue[AsyncJob]):
                 await asyncio.sleep(_queue.until_renewal(job))
                 await as_method(_queue.renew)(job)
 
-        with TERMINATION.handled():
-            while not TERMINATION.is_pending and (job := await self._next_unless_terminated()):
+        with TERMINATION.deferred():
+            while not TERMINATION.is_pending and (job := await self._next_job()):
                 keeper = asyncio.create_task(keep(job))
                 try:
-                    with TERMINATION.deferred():
-                        yield job
+                    yield job
                 finally:
                     keeper.cancel()
 
-    async def _next_unless_terminated(self) -> AsyncJob | None:
+    async def _next_job(self) -> AsyncJob | None:
         loop = asyncio.get_running_loop()
-        taking = loop.create_task(as_method(_queue.BaseQueue[AsyncJob]._next)(self))
+        take = _queue.Take(self)
+        taking = loop.create_task(as_method(_queue.Take[AsyncJob].next)(take))
         try:
-            with TERMINATION.interrupting(lambda: loop.call_soon_threadsafe(taking.cancel)):
+            with TERMINATION.interrupting(lambda: loop.call_soon_threadsafe(take.stop, taking.cancel)):
                 return await taking
         except asyncio.CancelledError:
             worker = asyncio.current_task()
             if not TERMINATION.is_pending or (worker and worker.cancelling()):
                 raise
-            return None
+        return await as_method(_queue.Take[AsyncJob].close)(take)
 
 
 class AsyncRateLimit(_rate_limit.BaseRateLimit):

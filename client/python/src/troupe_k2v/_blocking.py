@@ -228,21 +228,23 @@ class Queue(_queue.BaseQueue[Job]):
             while not done.wait(_queue.until_renewal(job)):
                 as_method(_queue.renew)(job)
 
-        def end_wait() -> None:
-            raise Terminated
-
-        with suppress(Terminated), TERMINATION.handled():
-            while not TERMINATION.is_pending:
-                with TERMINATION.interrupting(end_wait):
-                    job = as_method(_queue.BaseQueue[Job]._next)(self)
-
+        with TERMINATION.deferred():
+            while not TERMINATION.is_pending and (job := self._next_job()):
                 done = threading.Event()
                 try:
-                    with TERMINATION.deferred():
-                        threading.Thread(target=keep, args=(job, done), daemon=True).start()
-                        yield job
+                    threading.Thread(target=keep, args=(job, done), daemon=True).start()
+                    yield job
                 finally:
                     done.set()
+
+    def _next_job(self) -> Job | None:
+        def interrupt() -> None:
+            raise Terminated
+
+        take = _queue.Take(self)
+        with suppress(Terminated), TERMINATION.interrupting(lambda: take.stop(interrupt)):
+            return as_method(_queue.Take[Job].next)(take)
+        return as_method(_queue.Take[Job].close)(take)
 
 
 class RateLimit(_rate_limit.BaseRateLimit):

@@ -57,6 +57,17 @@ class Safety(enum.Enum):
 
 
 @dataclass(slots=True)
+class Unsettled:
+    """Tells an operation that breaks off its calls whether one of its writes may have been applied.
+
+    `Caller` enters each copy that it sends, and withdraws one that is refused. The operation clears the id once it has
+    dealt with the outcome.
+    """
+
+    request_id: str | None = None
+
+
+@dataclass(slots=True)
 class Call:
     """A request before it is addressed and signed."""
 
@@ -75,6 +86,9 @@ class Call:
     is_repeated: bool = True
     """If not, the first failure is final."""
     line: Line = Line.USUAL
+    request_id: str | None = None
+    """That of an earlier call, which this one repeats. Otherwise an identified write gets a new one."""
+    unsettled: Unsettled | None = None
 
     @property
     def upload_time(self) -> int:
@@ -155,11 +169,12 @@ class Reporter:
         self.report = callback or partial(logging.getLogger("troupe_k2v").warning, "going on after an error: %s")
         arguments.function("on_interruption", self.report)
 
-    def outlast(self, until: float, attempt: Callable[[], Steps[T]]) -> Steps[T]:
+    def outlast(self, until: float, unsettled: Unsettled, attempt: Callable[[], Steps[T]]) -> Steps[T]:
         """Repeats `attempt` after each error that may pass before the monotonic clock shows `until`."""
 
         def overdue(why: str) -> K2VError:
-            return OutcomeUnknown(f"no node served the call within its wait: {why}")
+            kind = OutcomeUnknown if unsettled.request_id else Unavailable
+            return kind(f"no node served the call within its wait: {why}")
 
         failures = 0
         while True:
@@ -180,7 +195,7 @@ class Attempts:
 
     def __init__(self, call: Call, timeout: float, deadline: float) -> None:
         self.failures = 0
-        self.was_received = False
+        self.was_received = call.request_id is not None
         """Whether a copy of a write may have reached a node. From then on its id must stay."""
         self.unknown: OutcomeUnknown | None = None
         """The error of the last attempt that may have been applied."""
@@ -191,6 +206,7 @@ class Attempts:
         self._waits = call.waits + call.upload_time
         self._ends_at = time.monotonic() + min(deadline + self._waits, limits.DEADLINE_MAX)
         self._last: K2VError | None = None
+        self._unsettled_before = call.unsettled.request_id if call.unsettled else None
         # The last attempt needs its share too: a write that is cut short has an unknown outcome.
         self.throttle = Throttle(time.monotonic() + deadline - self._share)
 
@@ -204,6 +220,12 @@ class Attempts:
     def pause(self) -> Pause:
         longest = min(limits.BACKOFF_MAX, self.remaining()) if self._has_id else limits.BACKOFF_MAX
         return replace(backoff(self.failures, limits.BACKOFF_BASE, longest), cause=self._last)
+
+    def withdraw_if_refused(self, error: K2VError) -> None:
+        """Updates the call's `unsettled` after an attempt has failed."""
+        may_be_applied = self.unknown or isinstance(error, OutcomeUnknown)
+        if self._call.unsettled and not may_be_applied:
+            self._call.unsettled.request_id = self._unsettled_before
 
     def raise_if_final(self, error: K2VError, knows_cluster: bool) -> None:
         """Counts a failure, and raises the call's error unless another attempt is to follow."""
@@ -360,6 +382,7 @@ class Caller:
                     try:
                         return (yield from attempt(endpoint, copy, attempts.timeout(), stays))
                     except (Denied, InvalidRequest) as refusal:
+                        attempts.withdraw_if_refused(refusal)
                         has_waited = call.waits and time.monotonic() - sent_at >= limits.WAITED_MIN
                         if has_waited and call.cut_short and self._renews(refusal, credentials):
                             if not attempts.unknown:
@@ -375,6 +398,7 @@ class Caller:
                     if not attempts.was_received:
                         copy = self._with_new_id(call)
             except K2VError as error:
+                attempts.withdraw_if_refused(error)
                 if (yield from attempts.throttle.wait_out(error)):
                     continue
                 if is_transient(error):
@@ -404,11 +428,11 @@ class Caller:
         if call.safety is not Safety.IDENTIFIED_WRITE:
             return call
         # Not `random`, which an application may seed alike in all its processes.
-        request_id = f"{int(self.node_time() * 1000)}-{os.urandom(16).hex()}"
+        request_id = call.request_id or f"{int(self.node_time() * 1000)}-{os.urandom(16).hex()}"
         if call.body.startswith(b"{"):
-            return replace(call, body=b'{"id":"%b",%b' % (request_id.encode(), call.body[1:]))
+            return replace(call, request_id=request_id, body=b'{"id":"%b",%b' % (request_id.encode(), call.body[1:]))
         # The body of a batch is a list, which has no place for it.
-        return replace(call, query={**call.query, "id": request_id})
+        return replace(call, request_id=request_id, query={**call.query, "id": request_id})
 
     def _endpoint_for(self, call: Call, attempts: Attempts) -> Steps[Endpoint]:
         """Probes first if the endpoint is untried, or if the call could not leave it while it is sent or afterwards."""
@@ -509,6 +533,8 @@ class Caller:
             raise _unsent(endpoint, error) from error
         may_move = len(self._endpoints) > 1 and call.safety in MOVABLE and call is not PROBE
         connection.is_frozen = partial(self._is_frozen, endpoint, call, time.monotonic() + stays) if may_move else None
+        if call.unsettled:
+            call.unsettled.request_id = call.request_id
         try:
             yield from connection.request(call.method, target, headers, call.body, timeout)
         except BaseException as error:

@@ -165,6 +165,7 @@ def bounded(
                     result = yield effect
                 except OSError as error:
                     if isinstance(effect, Admit):
+                        failure = failure or TimeoutError("it stood in line behind other calls of this bucket")
                         break
                     # A timeout that the end itself has caused says less than the failure before it.
                     if not failure or time.monotonic() < ends_at:

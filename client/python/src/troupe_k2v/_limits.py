@@ -25,7 +25,10 @@ LEASE = 30.0
 """How long a lock or a job stays with a holder that has died."""
 
 WAIT_GRACE = 10.0
-"""How much silence may follow a lock's or a queue's `wait`. Then the caller sees `OutcomeUnknown`."""
+"""How much silence may follow a lock's or a queue's `wait`. Then the call fails."""
+
+STOP_GRACE = 5.0
+"""How long a stopping worker tries to close its take: enough to leave a frozen node, and less than Docker allows."""
 
 CONNECT_TIMEOUT = 3.0
 """How long connecting may take, and a probe at most: long enough for one lost SYN."""

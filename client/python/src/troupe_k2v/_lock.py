@@ -10,10 +10,10 @@ from typing import Generic, TypeVar
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import Reporter, backoff
+from ._calls import Reporter, Unsettled, backoff
 from ._effects import Line, Steps
 from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, Unavailable
-from ._partition import BasePartition, poll, transact
+from ._partition import BasePartition, poll
 from ._transaction import Op, Result, send
 
 
@@ -78,14 +78,15 @@ class BaseLock(Generic[L]):
         The result is `None` after `wait`, and 0 tries once. If no node answers, it fails 10 s later.
         """
         until = math.inf if wait is OMITTED else time.monotonic() + arguments.seconds_or_zero("wait", wait)
-        return self._reporter.outlast(until, lambda: self._claim(until))
+        unsettled = Unsettled()
+        return self._reporter.outlast(until, unsettled, lambda: self._claim(until, unsettled))
 
-    def _claim(self, until: float) -> Steps[L | None]:
+    def _claim(self, until: float, unsettled: Unsettled) -> Steps[L | None]:
         ops = [Op.set(self.name, os.urandom(16).hex(), condition="absent", expires_in=self._seconds)]
         while True:
             asked_at, token = _clocks(), None
             try:
-                [claim] = yield from transact(self._partition, ops)
+                [claim] = yield from send(self._caller, self._partition.key, ops, unsettled=unsettled)
                 lease = self._lease_class(self._partition, claim, self._seconds, asked_at)
                 # A failover may have taken longer than the lease.
                 if lease.is_held or (yield from renew(lease)):
@@ -94,6 +95,8 @@ class BaseLock(Generic[L]):
                 if not refusal.failed:
                     raise
                 token = refusal.failed[0].token
+            unsettled.request_id = None
+
             if (remaining := until - time.monotonic()) <= 0:
                 return None
             if token:

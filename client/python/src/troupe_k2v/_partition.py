@@ -11,8 +11,8 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import DELETE, NEVER, OMITTED, Delete, Duration, ExpiresAt, ExpiresIn, Omitted
-from ._calls import TOKEN, Answer, Call, Caller, Safety, Throttle, backoff
-from ._effects import Emit, Steps, Stream
+from ._calls import TOKEN, Answer, Call, Caller, Safety, Throttle, Unsettled, backoff
+from ._effects import Emit, Line, Steps, Stream
 from ._errors import Conflict, InvalidRequest, K2VError, PreconditionFailed, SlowDown
 from ._items import Change, Content, Item, Value, Version, Write, encode_value
 from ._paging import Pager
@@ -305,27 +305,34 @@ def take(
         "limit": arguments.count("limit", limit, least=1),
     }
     until = time.monotonic() + arguments.seconds_or_zero("wait", wait)
-    return take_until(self, query, until, lambda entry: wire.content(self.key, entry))
+    return take_until(self, query, until, lambda entry: wire.content(self.key, entry), Unsettled())
 
 
 def take_until(
-    self: BasePartition, query: Mapping[str, object], until: float, parse: Callable[[Any], T]
+    self: BasePartition, query: Mapping[str, object], until: float, parse: Callable[[Any], T], unsettled: Unsettled
 ) -> Steps[list[T]]:
     """Sends Takes until one has items, or the monotonic clock shows `until`. It sends at least one."""
     while True:
         seconds = max(0, min(until - time.monotonic(), limits.POLL_REQUEST_MAX))
-        body = wire.body({**query, "wait": arguments.rounded(seconds)} if seconds else query)
-        call = Call("POST", Safety.IDENTIFIED_WRITE, self.key, {"take": ""}, body=body, waits=seconds, cut_short=list)
+        fields = {**query, "wait": arguments.rounded(seconds)} if seconds else query
         try:
-            taken = yield from self._caller.call(call, lambda answer: [*map(parse, json.loads(answer.body)["items"])])
+            taken = yield from _take(self, fields, parse, waits=seconds, cut_short=list, unsettled=unsettled)
         except SlowDown as refusal:
             if not (yield from Throttle(until).wait_out(refusal)):
                 raise
             continue
         if taken or time.monotonic() >= until:
             return taken
+        unsettled.request_id = None
         # A node that stops answers early.
         yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
+
+
+def close_take(
+    self: BasePartition, query: Mapping[str, object], request_id: str, parse: Callable[[Any], T]
+) -> Steps[list[T]]:
+    """Repeats a Take without its wait. That gives what an earlier copy has taken, and none takes anything later."""
+    return _take(self, query, parse, request_id=request_id, line=Line.LEASES)
 
 
 def delete_range(
@@ -412,6 +419,13 @@ def watch(
 ) -> Stream[Change]:
     """Streams the partition's content, then every change. See the bucket's `watch`."""
     return follow(self._caller, {"partitions": [self.key]}, since, prune, on_interruption)
+
+
+def _take(
+    self: BasePartition, fields: Mapping[str, object], parse: Callable[[Any], T], **options: Any
+) -> Steps[list[T]]:
+    call = Call("POST", Safety.IDENTIFIED_WRITE, self.key, {"take": ""}, body=wire.body(fields), **options)
+    return self._caller.call(call, lambda answer: [*map(parse, json.loads(answer.body)["items"])])
 
 
 def _result(value: object) -> bytes | Delete:

@@ -15,11 +15,11 @@ from typing import Any, Generic, TypeVar
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import Reporter
-from ._effects import Line, Pause, Steps
+from ._calls import Reporter, Unsettled
+from ._effects import Line, Pause, Steps, bounded
 from ._errors import InvalidRequest, K2VError, LeaseLost, OutcomeUnknown, PreconditionFailed, Unavailable
 from ._items import Value
-from ._partition import BasePartition, delete, key_pager, take_until, transact
+from ._partition import BasePartition, close_take, delete, key_pager, take_until, transact
 from ._transaction import Op, Result, _op, send
 
 HEX_U64 = r"\+?0*[0-9a-fA-F]{1,16}"
@@ -118,29 +118,83 @@ class BaseQueue(Generic[J]):
         """
         limit = arguments.count("limit", limit, least=1)
         until = time.monotonic() + arguments.seconds_or_zero("wait", wait)
-        return self._reporter.outlast(until, lambda: self._take_live(until, 1 if self._max_attempts == 1 else limit))
+        return Take(self, 1 if self._max_attempts == 1 else limit).until(until)
 
-    def _next(self) -> Steps[J]:
-        [job] = yield from self._reporter.outlast(math.inf, lambda: self._take_live(math.inf, 1))
-        job._is_iterated = True
-        return job
 
-    def _take_live(self, until: float, limit: int) -> Steps[list[J]]:
-        query, parse = {"lease": self._lease, "limit": limit}, partial(self._job_class, self)
+class Take(Generic[J]):
+    """One wait for jobs.
+
+    A worker that stops cannot just drop it: a job may be on its way, and has spent an attempt. So it calls `stop`, and
+    if that interrupts `next`, it runs the job that `close` returns.
+    """
+
+    def __init__(self, queue: BaseQueue[J], limit: int = 1) -> None:
+        self._queue = queue
+        self._caller = queue._caller
+        self._query = {"lease": queue._lease, "limit": limit}
+        self._parse = partial(queue._job_class, queue)
+        self._unsettled = Unsettled()
+        self._is_moving = False
+        self._is_stopped = False
+
+    def until(self, until: float) -> Steps[list[J]]:
+        return self._queue._reporter.outlast(until, self._unsettled, lambda: self._take_live(until))
+
+    def next(self) -> Steps[J | None]:
+        """The next job of an iteration. There is none only after `stop`."""
+        return _iterated((yield from self.until(math.inf)))
+
+    def stop(self, interrupt: Callable[[], object]) -> None:
+        """The move of a dead letter is not interrupted, because that could double it."""
+        self._is_stopped = True
+        if not self._is_moving:
+            interrupt()
+
+    def close(self) -> Steps[J | None]:
+        def overdue(why: str) -> K2VError:
+            return OutcomeUnknown(
+                f"the worker stops without the answer to its take, so a job may lose an attempt: {why}"
+            )
+
+        if not (request_id := self._unsettled.request_id):
+            return None
+        steps = close_take(self._queue._partition, self._query, request_id, self._parse)
+        try:
+            jobs = yield from bounded(steps, time.monotonic() + limits.STOP_GRACE, overdue, grace=limits.STOP_GRACE)
+            if jobs and not (yield from self._move_if_dead(jobs[0])):
+                return _iterated(jobs)
+        except K2VError as error:
+            self._queue._reporter.report(error)
+        return None
+
+    def _take_live(self, until: float) -> Steps[list[J]]:
         # The first dead letter that could not be moved. It stays leased, and must not hide the jobs behind it.
         stuck: str | None = None
         failure: K2VError | None = None
-        while (jobs := (yield from take_until(self._partition, query, until, parse))) and jobs[0].name != stuck:
-            if not self._dead_letter or jobs[0].attempts <= self._max_attempts:
-                return jobs
+        while not self._is_stopped:
+            jobs = yield from take_until(self._queue._partition, self._query, until, self._parse, self._unsettled)
+            if not jobs or jobs[0].name == stuck:
+                break
             try:
-                yield from _move(jobs[0], self._dead_letter)
+                if not (yield from self._move_if_dead(jobs[0])):
+                    return jobs
             except K2VError as error:
                 if not failure:
                     stuck, failure, until = jobs[0].name, error, time.monotonic()
         if failure:
             raise failure
         return []
+
+    def _move_if_dead(self, job: J) -> Steps[bool]:
+        if not self._queue._dead_letter or job.attempts <= self._queue._max_attempts:
+            return False
+        self._is_moving = True
+        try:
+            yield from _move(job, self._queue._dead_letter)
+            self._unsettled.request_id = None
+        finally:
+            self._is_moving = False
+        return True
 
 
 def stats(self: BaseQueue[Any]) -> Steps[QueueStats]:
@@ -207,6 +261,13 @@ def renew(self: BaseJob) -> Steps[None]:
     except K2VError as error:
         self._renew_at = time.monotonic() + self._queue._lease / 10
         self._queue._reporter.report(error)
+
+
+def _iterated(jobs: list[J]) -> J | None:
+    if not jobs:
+        return None
+    jobs[0]._is_iterated = True
+    return jobs[0]
 
 
 def _settle(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:

@@ -30,22 +30,20 @@ class Terminated(BaseException):
 
 
 class Termination:
-    """Defers SIGTERM until the jobs of the main thread have ended, unless the program handles that signal itself.
+    """Defers SIGTERM until the workers of the main thread have stopped, unless the program handles that signal itself.
 
-    Idle workers stop at once, and a second signal is not deferred. Process 1 of a container survives the signal, and
-    goes on after its loops.
+    A second signal is not deferred. Process 1 of a container survives the signal, and goes on after its loops.
     """
 
     def __init__(self) -> None:
         self.is_pending = False
         self._workers = 0
-        self._jobs = 0
         self._process = 0
         self._interrupts: list[Callable[[], object]] = []
 
     @contextmanager
-    def handled(self) -> Iterator[None]:
-        """Spans a worker's whole loop, because process 1 gets no signal while it has no handler."""
+    def deferred(self) -> Iterator[None]:
+        """Spans a worker's whole loop, which must end once the signal `is_pending`."""
         if not _is_main_thread():
             yield
             return
@@ -59,6 +57,8 @@ class Termination:
             self._workers -= 1
             if not self._workers and signal.getsignal(signal.SIGTERM) == self._on_signal:
                 signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            if not self._workers and self.is_pending:
+                signal.raise_signal(signal.SIGTERM)
 
     @contextmanager
     def interrupting(self, interrupt: Callable[[], object]) -> Iterator[None]:
@@ -74,25 +74,11 @@ class Termination:
         finally:
             self._interrupts.remove(interrupt)
 
-    @contextmanager
-    def deferred(self) -> Iterator[None]:
-        """Spans a job."""
-        if not _is_main_thread():
-            yield
-            return
-        self._jobs += 1
-        try:
-            yield
-        finally:
-            self._jobs -= 1
-            if not self._jobs and self.is_pending:
-                signal.raise_signal(signal.SIGTERM)
-
     def _on_signal(self, *_: object) -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         self.is_pending = True
         # A forked child inherits the handler, but has no job.
-        if self._process != os.getpid() or not self._jobs:
+        if self._process != os.getpid():
             signal.raise_signal(signal.SIGTERM)
         for interrupt in self._interrupts:
             interrupt()

@@ -11,7 +11,7 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import OMITTED, Duration, ExpiresAt, ExpiresIn, Omitted
-from ._calls import Answer, Call, Caller, Safety
+from ._calls import Answer, Call, Caller, Safety, Unsettled
 from ._effects import Line, Steps
 from ._errors import InvalidRequest
 from ._items import Content, Value, Version, encode_value
@@ -142,7 +142,12 @@ class Result(Version):
 
 
 def send(
-    caller: Caller, partition_key: str, ops: Iterable[Op], deadline: float | None = None, line: Line = Line.USUAL
+    caller: Caller,
+    partition_key: str,
+    ops: Iterable[Op],
+    deadline: float | None = None,
+    line: Line = Line.USUAL,
+    unsettled: Unsettled | None = None,
 ) -> Steps[list[Result]]:
     def parse(answer: Answer) -> list[Result]:
         entries = json.loads(answer.body)["results"]
@@ -155,7 +160,9 @@ def send(
         raise InvalidRequest(f"one step takes at most {limits.OPERATIONS_MAX} items, not {len(fields)}: split them")
     safety = Safety.READ if all(op.keys() <= {"sk", "if", "get"} for op in fields) else Safety.IDENTIFIED_WRITE
     body = wire.body({"ops": fields})
-    call = Call("POST", safety, partition_key, {"transact": ""}, body=body, deadline=deadline, line=line)
+    call = Call(
+        "POST", safety, partition_key, {"transact": ""}, body=body, deadline=deadline, line=line, unsettled=unsettled
+    )
     return (yield from caller.call(call, parse))
 
 
