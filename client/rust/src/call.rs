@@ -1,7 +1,6 @@
 //! The description of one K2V call: the whole request except its date and signature.
 
 use crate::batch::{BatchDelete, BatchInsert, BatchRead};
-use crate::client::Line;
 use crate::error::InvalidArgument;
 use crate::expiry::{Expiry, whole_seconds};
 use crate::item::{IntoData, Value};
@@ -53,6 +52,14 @@ pub struct Call {
     /// For how long a call with an id waits out 429s, if that is less than the retry policy allows.
     pub(crate) patience: Option<Duration>,
     pub(crate) line: Line,
+}
+
+/// The calls that share one [`limits::CALLS_MAX`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Line {
+    Usual,
+    /// Those that renew or end a lease, which could run out behind a burst of other calls.
+    Leases,
 }
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");

@@ -1,8 +1,7 @@
 //! Transactions on one partition, and the calls that are one transaction each.
 
 use crate::batch::check_count;
-use crate::call::Call;
-use crate::client::Line;
+use crate::call::{Call, Line};
 use crate::error::{Error, InvalidResponse};
 use crate::expiry::{self, Expiry, expiry_methods};
 use crate::item::{IntoData, Item};

@@ -9,19 +9,11 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::call::Call;
+use crate::call::{Call, Line};
 use crate::client::{CallResponse, K2vClient};
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::Error;
 use crate::{limits, outage, trace};
-
-/// The calls that share one [`limits::CALLS_MAX`].
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Line {
-    Usual,
-    /// Those that renew or end a lease, which could run out behind a burst of other calls.
-    Leases,
-}
 
 #[derive(Debug)]
 pub(super) struct Lines {

@@ -7,7 +7,6 @@ mod probe;
 mod send;
 
 pub use builder::ClientBuilder;
-pub(crate) use line::Line;
 pub(crate) use send::CallResponse;
 
 use crate::call::{CAUSALITY_TOKEN, Call};
