@@ -26,7 +26,7 @@ from urllib.parse import parse_qsl
 
 import troupe_k2v as k2v
 from troupe_k2v._http import Response
-from troupe_k2v._signing import Signer
+from troupe_k2v._signing import Signer, canonical_query
 from troupe_k2v.adapters._deadline import with_deadline
 
 VECTORS = Path(__file__).parents[3] / "tests/vectors/sigv4"
@@ -108,7 +108,7 @@ class Protocol(unittest.TestCase):
         self.assertEqual(presigned[-64:], (folder / "query-signature.txt").read_text())
         if context["sign_body"]:
             headers["x-amz-content-sha256"] = body_hash
-        signed = signer.headers(method, path, query, headers, body_hash)
+        signed = signer.headers(method, path, canonical_query(query), headers, body_hash)
         self.assertEqual(signed["authorization"][-64:], (folder / "header-signature.txt").read_text())
 
     def test_a_malformed_answer_is_an_error_of_the_right_class(self) -> None:

@@ -3,9 +3,10 @@
 import asyncio
 import functools
 import inspect
+import math
 import socket
 import weakref
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
@@ -56,16 +57,16 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
     try:
         effect = next(operation)
         while not isinstance(effect, Emit):
-            wanted: Line | None = effect.line if isinstance(effect, Admit) else admitted
-            if admitted and (isinstance(effect, Pause) or wanted is not admitted):
+            if admitted and (isinstance(effect, Pause) or (isinstance(effect, Admit) and effect.line is not admitted)):
                 lines[admitted].release()
                 admitted = None
             try:
-                if isinstance(effect, Admit) and wanted and not admitted:
-                    async with asyncio.timeout(effect.timeout):
-                        await lines[wanted].acquire()
-                        admitted = wanted
-                result = await _perform(caller, effect)
+                result = None
+                if not isinstance(effect, Admit):
+                    result = await _perform(caller, effect)
+                elif effect.line and not admitted:
+                    await _within(effect.timeout, lines[effect.line].acquire())
+                    admitted = effect.line
             except OSError as error:
                 effect = operation.throw(error)
             else:
@@ -81,22 +82,11 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
 async def _perform(caller: Caller, effect: Effect) -> object:
     loop = asyncio.get_running_loop()
     if isinstance(effect, Send):
-        async with asyncio.timeout(effect.timeout):
-            await loop.sock_sendall(effect.socket, effect.data)
+        await _send(loop, effect)
     elif isinstance(effect, Receive):
-        # `sock_recv` does not yield if data is waiting. A fast node would then keep all other tasks from running.
-        await asyncio.sleep(0)
-        async with asyncio.timeout(effect.timeout) as limit:
-            # Beside the read, because a cancelled `sock_recv` may lose data.
-            guard = effect.is_frozen and loop.create_task(_guard(caller, effect.is_frozen, limit))
-            try:
-                return await loop.sock_recv(effect.socket, limits.CHUNK_BYTES)
-            finally:
-                if guard:
-                    guard.cancel()
+        return await _receive(loop, caller, effect)
     elif isinstance(effect, Resolve):
-        async with asyncio.timeout(effect.timeout):
-            return await loop.getaddrinfo(effect.host, effect.port, type=socket.SOCK_STREAM)
+        return await _within(effect.timeout, loop.getaddrinfo(effect.host, effect.port, type=socket.SOCK_STREAM))
     elif isinstance(effect, Connect):
         return await _connect(loop, effect)
     elif isinstance(effect, Ask):
@@ -110,12 +100,54 @@ async def _perform(caller: Caller, effect: Effect) -> object:
     return None
 
 
+async def _within(timeout: float, awaitable: Awaitable[T]) -> T:
+    """A timer is a large part of a call's cost, so an endless wait gets none."""
+    if timeout == math.inf:
+        return await awaitable
+    async with asyncio.timeout(timeout):
+        return await awaitable
+
+
+async def _send(loop: asyncio.AbstractEventLoop, effect: Send) -> None:
+    """Most requests fit into the socket's buffer, and need no timer."""
+    try:
+        sent = effect.socket.send(effect.data)
+    except BlockingIOError:
+        sent = 0
+    if sent < len(effect.data):
+        await _within(effect.timeout, loop.sock_sendall(effect.socket, effect.data[sent:]))
+
+
+async def _receive(loop: asyncio.AbstractEventLoop, caller: Caller, effect: Receive) -> bytes:
+    guard: asyncio.Handle | asyncio.Task[None] | None = None
+
+    def start_guard(is_frozen: Watchdog) -> None:
+        nonlocal guard
+        guard = loop.create_task(_guard(caller, is_frozen, limit))
+
+    with suppress(BlockingIOError):
+        data = effect.socket.recv(limits.CHUNK_BYTES)
+        # Otherwise a fast node would keep all other tasks from running.
+        await asyncio.sleep(0)
+        return data
+
+    async with asyncio.timeout(effect.timeout) as limit:
+        # Beside the read, because a cancelled `sock_recv` may lose data.
+        if effect.is_frozen:
+            guard = loop.call_later(limits.SILENCE_MAX, start_guard, effect.is_frozen)
+        try:
+            return await loop.sock_recv(effect.socket, limits.CHUNK_BYTES)
+        finally:
+            if guard:
+                guard.cancel()
+
+
 async def _guard(caller: Caller, is_frozen: Watchdog, limit: asyncio.Timeout) -> None:
     while not limit.expired():
-        await asyncio.sleep(limits.SILENCE_MAX)
         with closing(is_frozen()) as probes:
             if await _run(caller, probes) and not limit.expired():
                 limit.reschedule(0)
+        await asyncio.sleep(limits.SILENCE_MAX)
 
 
 async def _connect(loop: asyncio.AbstractEventLoop, effect: Connect) -> socket.socket:

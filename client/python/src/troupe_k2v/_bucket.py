@@ -1,6 +1,5 @@
 """The operations on a bucket. `Bucket` and `AsyncBucket` make methods of them."""
 
-import json
 import math
 import os
 import re
@@ -150,7 +149,7 @@ def read(self: BaseBucket, keys: Iterable[tuple[str, str]]) -> Steps[list[Item |
     queries = [{"partitionKey": pk, "start": sk, "singleItem": True, "etags": True} for pk, sk in pairs]
 
     def parse(answer: Answer) -> list[Item | None]:
-        results = json.loads(answer.body)
+        results = answer.json()
         return [wire.listed_item(r["partitionKey"], r["items"][0]) if r["items"] else None for r in results]
 
     return self._caller.call(Call("POST", Safety.READ, query={"search": ""}, body=wire.body(queries)), parse)
@@ -180,7 +179,7 @@ def partitions(
     """Streams the partitions that have live items, from `start` up to, but not including, `end`."""
 
     def parse(answer: Answer) -> tuple[list[PartitionInfo], str | None]:
-        result = json.loads(answer.body)
+        result = answer.json()
         rows = result["partitionKeys"]
         page = [PartitionInfo(r["pk"], r["entries"], r["conflicts"], r["values"], r["bytes"]) for r in rows]
         return page, result["nextStart"]

@@ -1,5 +1,8 @@
 """Sends one call: chooses the endpoint, signs, classifies failures, and repeats what may be repeated."""
 
+# Otherwise each call would evaluate the annotations of its inner functions.
+from __future__ import annotations
+
 import enum
 import errno
 import hashlib
@@ -10,8 +13,7 @@ import os
 import random
 import ssl
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
 from functools import lru_cache, partial
@@ -21,7 +23,7 @@ from urllib.parse import urlsplit
 from . import _arguments as arguments
 from . import _limits as limits
 from ._credentials import CredentialSource, Provider
-from ._effects import Admit, Line, Pause, Progress, Steps, bounded
+from ._effects import Admit, Line, Pause, Progress, Steps, Watchdog, bounded
 from ._errors import (
     Denied,
     FailedCondition,
@@ -42,6 +44,9 @@ TOKEN = "x-garage-causality-token"
 REQUEST_ID = "x-amz-request-id"
 FOREIGN = "InvalidResponse"
 """The code of an answer that is not a node's, but that of a proxy or a captive portal."""
+
+PARSE_ERRORS = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
+"""What the parsers raise for a malformed answer."""
 
 
 class Safety(enum.Enum):
@@ -87,13 +92,22 @@ class Call:
     """If not, the first failure is final."""
     line: Line = Line.USUAL
     request_id: str | None = None
-    """That of an earlier call, which this one repeats. Otherwise an identified write gets a new one."""
+    """`Caller` gives an identified write a new one, unless it has that of an earlier call, which it repeats."""
     unsettled: Unsettled | None = None
 
     @property
     def upload_time(self) -> int:
         """How long the body may take to reach a node. Buffers on the way hide its progress from the client."""
         return len(self.body) // limits.UPLOAD_BYTES_PER_SECOND_MIN
+
+    def with_id(self) -> tuple[Mapping[str, str], bytes]:
+        """The query and the body as they are sent."""
+        if not self.request_id:
+            return self.query, self.body
+        if self.body.startswith(b"{"):
+            return self.query, b'{"id":"%b",%b' % (self.request_id.encode(), self.body[1:])
+        # The body of a batch is a list, which has no place for it.
+        return {**self.query, "id": self.request_id}, self.body
 
 
 MOVABLE = (Safety.READ, Safety.IDENTIFIED_WRITE)
@@ -107,6 +121,9 @@ class Answer:
     status: int
     headers: Mapping[str, str]
     body: bytes
+
+    def json(self) -> Any:
+        return json.loads(self.body.decode())
 
 
 class WrongClock(Denied):
@@ -315,8 +332,10 @@ class Caller:
     def call(self, call: Call, parse: Callable[[Answer], T]) -> Steps[T]:
         """Makes a call, and parses its successful answer."""
 
-        def attempt(endpoint: Endpoint, copy: Call, timeout: float, stays: float) -> Steps[T]:
-            with (yield from self._send(endpoint, copy, timeout, stays)) as connection:
+        def attempt(endpoint: Endpoint, attempts: Attempts) -> Steps[T]:
+            # An upload on a slow link can look like a frozen node, so after a failure it gets its time.
+            stays = call.upload_time if attempts.failures else 0
+            with (yield from self._send(endpoint, call, attempts.timeout(), stays)) as connection:
                 return self._accept(call, (yield from _read(call, connection)), parse)
 
         return self._repeat(call, attempt)
@@ -324,8 +343,8 @@ class Caller:
     def open_stream(self, call: Call) -> Steps[tuple[Endpoint, Connection]]:
         """Makes a call, and leaves the body of its successful answer unread."""
 
-        def attempt(endpoint: Endpoint, copy: Call, *_: float) -> Steps[tuple[Endpoint, Connection]]:
-            connection = yield from self._send(endpoint, copy, call.waits)
+        def attempt(endpoint: Endpoint, _: Attempts) -> Steps[tuple[Endpoint, Connection]]:
+            connection = yield from self._send(endpoint, call, call.waits)
             response = connection.response
             if response.status < 300 and response.headers.get("content-type", "").startswith("text/event-stream"):
                 self._note_node(response.headers)
@@ -355,22 +374,42 @@ class Caller:
         )
         return f"{endpoint.origin}{path}?{query}"
 
-    def _repeat(self, call: Call, attempt: Callable[[Endpoint, Call, float, float], Steps[T]]) -> Steps[T]:
-        """`attempt` sends one copy of the call. Its two times are those of `_send`."""
+    def sign(self, endpoint: Endpoint, call: Call, credentials: Credentials) -> tuple[str, dict[str, str], bytes]:
+        """The target, the headers and the body of the call's request."""
+        query, body = call.with_id()
+        body_hash = hashlib.sha256(body).hexdigest()
+        headers = {**call.headers, "host": endpoint.host, "x-amz-content-sha256": body_hash}
+        values = "".join([*headers.values(), self._region, credentials.access_key_id, credentials.session_token or ""])
+        if not (values.isascii() and values.isprintable()):
+            raise InvalidRequest("tokens, the region and the access key id must be printable ASCII")
+
+        path = self._path(call.partition_key)
+        query_string = canonical_query(query.items())
+        headers = self._signer(credentials).headers(call.method, path, query_string, headers, body_hash)
+        return f"{path}?{query_string}" if query else path, headers, body
+
+    def watchdog(self, endpoint: Endpoint, call: Call, stays: float = 0) -> Watchdog | None:
+        """Tells when the call is to leave this endpoint for another, which it does not for `stays`."""
+        may_move = len(self._endpoints) > 1 and call.safety in MOVABLE and call is not PROBE
+        return partial(self._is_frozen, endpoint, call, time.monotonic() + stays) if may_move else None
+
+    def _repeat(self, call: Call, attempt: Callable[[Endpoint, Attempts], Steps[T]]) -> Steps[T]:
+        """`attempt` sends one copy of the call."""
         # A call that waits for a change gives up the place of an earlier one, such as the refused claim of a lock.
         line = None if call.waits else call.line
         # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
         yield Admit(line)
-        yield from self._survey()
-        attempts, copy = Attempts(call, self._timeout, call.deadline or self._deadline), self._with_new_id(call)
+        if len(self._endpoints) > 1:
+            yield from self._survey()
+        attempts = Attempts(call, self._timeout, call.deadline or self._deadline)
+        self._identify(call, attempts)
         if call.upload_time:
             yield Progress(call.upload_time)
         while True:
             endpoint = self._current
-            # An upload on a slow link can look like a frozen node, so after a failure it gets its time.
-            stays = call.upload_time if attempts.failures else 0
             try:
-                credentials = yield from self.credentials.get(min(self._timeout, attempts.timeout()))
+                if not (credentials := self.credentials.held):
+                    credentials = yield from self.credentials.get(min(self._timeout, attempts.timeout()))
                 # Each pause gives up the place, also one for credentials.
                 yield Admit(line)
                 endpoint = yield from self._endpoint_for(call, attempts)
@@ -380,7 +419,7 @@ class Caller:
                 while True:
                     sent_at = time.monotonic()
                     try:
-                        return (yield from attempt(endpoint, copy, attempts.timeout(), stays))
+                        return (yield from attempt(endpoint, attempts))
                     except (Denied, InvalidRequest) as refusal:
                         attempts.withdraw_if_refused(refusal)
                         has_waited = call.waits and time.monotonic() - sent_at >= limits.WAITED_MIN
@@ -395,8 +434,7 @@ class Caller:
                         if type(refusal) in corrected or not self._correct(refusal, credentials, attempts):
                             raise
                         corrected.add(type(refusal))
-                    if not attempts.was_received:
-                        copy = self._with_new_id(call)
+                    self._identify(call, attempts)
             except K2VError as error:
                 attempts.withdraw_if_refused(error)
                 if (yield from attempts.throttle.wait_out(error)):
@@ -424,15 +462,10 @@ class Caller:
         """Has the next request ask for new credentials, if these have ended and there is a function for that."""
         return refusal.code in ("ExpiredToken", "RevokedToken") and self.credentials.renew(credentials)
 
-    def _with_new_id(self, call: Call) -> Call:
-        if call.safety is not Safety.IDENTIFIED_WRITE:
-            return call
-        # Not `random`, which an application may seed alike in all its processes.
-        request_id = call.request_id or f"{int(self.node_time() * 1000)}-{os.urandom(16).hex()}"
-        if call.body.startswith(b"{"):
-            return replace(call, request_id=request_id, body=b'{"id":"%b",%b' % (request_id.encode(), call.body[1:]))
-        # The body of a batch is a list, which has no place for it.
-        return replace(call, request_id=request_id, query={**call.query, "id": request_id})
+    def _identify(self, call: Call, attempts: Attempts) -> None:
+        if call.safety is Safety.IDENTIFIED_WRITE and not attempts.was_received:
+            # Not `random`, which an application may seed alike in all its processes.
+            call.request_id = f"{int(self.node_time() * 1000)}-{os.urandom(16).hex()}"
 
     def _endpoint_for(self, call: Call, attempts: Attempts) -> Steps[Endpoint]:
         """Probes first if the endpoint is untried, or if the call could not leave it while it is sent or afterwards."""
@@ -468,7 +501,7 @@ class Caller:
         """Now and then, moves to an endpoint that is nearer, or as near and earlier in the list."""
         current, now = self._current, time.monotonic()
         self._surveyed_at = min(self._surveyed_at, now)
-        if len(self._endpoints) == 1 or now < self._surveyed_at + self._survey_pause:
+        if now < self._surveyed_at + self._survey_pause:
             return
         self._surveyed_at = now
         self._survey_pause = min(self._survey_pause * 2, limits.SURVEY_PAUSE_MAX)
@@ -484,7 +517,7 @@ class Caller:
     def _answers(self, endpoint: Endpoint, timeout: float) -> Steps[bool]:
         try:
             with (yield from self._send(endpoint, PROBE, min(self._timeout, timeout))) as connection:
-                self._accept(PROBE, (yield from _read(PROBE, connection)), lambda answer: [*json.loads(answer.body)])
+                self._accept(PROBE, (yield from _read(PROBE, connection)), lambda answer: [*answer.json()])
                 return True
         except K2VError as error:
             endpoint.probe_failure = str(error)
@@ -498,8 +531,10 @@ class Caller:
         is_unchanged = call.waits and answer.status == 304
         if not (answer.status < 300 or is_missing_item or is_unchanged):
             raise self._refusal(call, answer)
-        with parsing(call, answer.headers):
+        try:
             result = parse(answer)
+        except PARSE_ERRORS as error:
+            raise garbled(call, answer.headers, error) from error
         self._note_node(answer.headers)
         return result
 
@@ -514,39 +549,34 @@ class Caller:
 
         The node may be silent for `timeout`. For `stays`, the call does not leave it for another.
         """
-        credentials = yield from self.credentials.get(min(self._timeout, timeout))
-        path, body_hash = self._path(call.partition_key), hashlib.sha256(call.body).hexdigest()
-        target = f"{path}?{canonical_query(call.query.items())}" if call.query else path
-        headers = {**call.headers, "host": endpoint.host, "x-amz-content-sha256": body_hash}
-        values = "".join([*headers.values(), self._region, credentials.access_key_id, credentials.session_token or ""])
-        if not (values.isascii() and values.isprintable()):
-            raise InvalidRequest("tokens, the region and the access key id must be printable ASCII")
-        headers = self._signer(credentials).headers(call.method, path, call.query.items(), headers, body_hash)
+        credentials = self.credentials.held or (yield from self.credentials.get(min(self._timeout, timeout)))
+        target, headers, body = self.sign(endpoint, call, credentials)
         # Not signed, because proxies that take part in a trace rewrite it.
-        parent = self._traceparent() if self._traceparent else None
-        if isinstance(parent, str) and parent.isascii() and parent.isprintable():
+        if parent := self._trace_context():
             headers["traceparent"] = parent
+
         try:
             connection = yield from endpoint.pool.acquire(min(self._timeout, timeout, limits.CONNECT_TIMEOUT))
         except OSError as error:
-            reraise_if_from_handler(error)
-            raise _unsent(endpoint, error) from error
-        may_move = len(self._endpoints) > 1 and call.safety in MOVABLE and call is not PROBE
-        connection.is_frozen = partial(self._is_frozen, endpoint, call, time.monotonic() + stays) if may_move else None
+            raise _broken(endpoint, call, error, was_sent=False) from error
+
+        connection.is_frozen = self.watchdog(endpoint, call, stays)
         if call.unsettled:
             call.unsettled.request_id = call.request_id
         try:
-            yield from connection.request(call.method, target, headers, call.body, timeout)
+            yield from connection.request(call.method, target, headers, body, timeout)
         except BaseException as error:
             endpoint.pool.release(connection)
-            if isinstance(error, TlsExpected):
-                raise _unsent(endpoint, error) from error
             if isinstance(error, OSError):
-                reraise_if_from_handler(error)
-                raise _lost(call, f"{endpoint.origin} did not answer: {error!r}") from error
+                raise _broken(endpoint, call, error, was_sent=True) from error
             raise
         endpoint.answered_at = time.monotonic()
         return connection
+
+    def _trace_context(self) -> str | None:
+        parent = self._traceparent() if self._traceparent else None
+        is_valid = isinstance(parent, str) and parent.isascii() and parent.isprintable()
+        return arguments.check("traceparent", parent, str) if is_valid else None
 
     def _note_node(self, headers: Mapping[str, str]) -> None:
         """Learns from an answer that is known to be a node's."""
@@ -588,15 +618,10 @@ def in_answer(headers: Mapping[str, str], error: K2VError) -> K2VError:
     return error
 
 
-@contextmanager
-def parsing(call: Call, headers: Mapping[str, str]) -> Iterator[None]:
-    """Turns the exceptions of parsing a malformed answer into an error of the right class."""
-    try:
-        yield
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
-        reraise_if_from_handler(error)
-        message = f"the answer is not what a Troupe node sends: {error!r}"
-        raise in_answer(headers, _lost(call, message, FOREIGN)) from error
+def garbled(call: Call, headers: Mapping[str, str], error: Exception) -> K2VError:
+    """Turns one of `PARSE_ERRORS` into an error of the right class."""
+    reraise_if_from_handler(error)
+    return in_answer(headers, _lost(call, f"the answer is not what a Troupe node sends: {error!r}", FOREIGN))
 
 
 def _is_recorded(error: K2VError) -> bool:
@@ -633,6 +658,14 @@ def _read(call: Call, connection: Connection) -> Steps[Answer]:
     return Answer(connection.response.status, headers, bytes(body))
 
 
+def _broken(endpoint: Endpoint, call: Call, error: OSError, was_sent: bool) -> K2VError:
+    """The error of a call whose connection has failed."""
+    reraise_if_from_handler(error)
+    if not was_sent or isinstance(error, TlsExpected):
+        return _unsent(endpoint, error)
+    return _lost(call, f"{endpoint.origin} did not answer: {error!r}")
+
+
 def _unsent(endpoint: Endpoint, error: OSError) -> Unavailable:
     """The error of a call that no server has read. It names the likely mistake."""
     if isinstance(error, TlsExpected):
@@ -658,7 +691,7 @@ def _lost(call: Call, message: str, code: str = "", status: int | None = None) -
 def _classify(call: Call, answer: Answer) -> K2VError:
     status, failed = answer.status, []
     try:
-        body = json.loads(answer.body)
+        body = answer.json()
         code, message = str(body["code"]), f"{status} {body['code']}: {body['message']}"
         failed = [
             FailedCondition(f["pk"], f["sk"], f["ct"], f["etag"], f.get("reason", "condition"), f.get("expires"))

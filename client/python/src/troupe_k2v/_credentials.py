@@ -20,15 +20,16 @@ class CredentialSource:
 
     def __init__(self, given: Credentials | Provider) -> None:
         self._function = given if callable(given) else None
-        self._held = None if callable(given) else arguments.check("credentials", given, Credentials)
+        self.held = None if callable(given) else arguments.check("credentials", given, Credentials)
+        """The credentials, unless the function must be asked first."""
         self._asked_until = 0.0
 
     def get(self, timeout: float) -> Steps[Credentials]:
         """Concurrent calls share one call of the function, but none waits for longer than `timeout`."""
         ends_at = time.monotonic() + timeout
-        while not self._held and time.monotonic() < min(self._asked_until, ends_at):
+        while not self.held and time.monotonic() < min(self._asked_until, ends_at):
             yield Pause(limits.CREDENTIALS_PAUSE)
-        if held := self._held:
+        if held := self.held:
             return held
         assert self._function
         self._asked_until = ends_at
@@ -44,20 +45,20 @@ class CredentialSource:
 
     def get_now(self) -> Credentials:
         """For the methods that make no request, and are therefore not awaited."""
-        if held := self._held:
+        if held := self.held:
             return held
         assert self._function
         return self._keep(self._function())
 
     def renew(self, ended: Credentials | None) -> bool:
         """Has the function asked again, unless these have been replaced already. False if there is no function."""
-        if self._function and self._held is ended:
-            self._held = None
+        if self._function and self.held is ended:
+            self.held = None
         return bool(self._function)
 
     def forget(self) -> bool:
         """Has the function asked again, because it may grant more by now. False if there is no function."""
-        return self.renew(self._held)
+        return self.renew(self.held)
 
     def _keep(self, result: object) -> Credentials:
         if inspect.iscoroutine(result):
@@ -65,5 +66,5 @@ class CredentialSource:
             raise InvalidRequest(
                 "only a request of an AsyncBucket can await the function for credentials: make one first"
             )
-        self._held = held = arguments.check("the result of the function for credentials", result, Credentials)
+        self.held = held = arguments.check("the result of the function for credentials", result, Credentials)
         return held

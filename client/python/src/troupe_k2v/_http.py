@@ -166,9 +166,10 @@ class Connection:
         try:
             self._socket.setblocking(False)
             self._socket.recv(1)
+        except BlockingIOError:
+            return True
         except OSError as error:
             reraise_if_from_handler(error)
-            return isinstance(error, BlockingIOError)
         return False
 
     def shut_down(self) -> None:

@@ -12,6 +12,9 @@ from ._signals import reraise_if_from_handler
 Value: TypeAlias = bytes | bytearray | memoryview | str | int | float | Mapping[str, Any] | list[Any] | tuple[Any, ...]
 """Bytes are stored as they are, a string as UTF-8, and anything else as JSON."""
 
+JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+"""`json.dumps` would build it anew for each document."""
+
 
 @dataclass(frozen=True)
 class Content:
@@ -183,7 +186,7 @@ def encode_value(value: object) -> bytes:
         return encode_text(value)
     try:
         document = dict(value) if isinstance(value, Mapping) else value
-        text = json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        text = JSON.encode(document)
         _check_names(document)
     except (TypeError, ValueError, RecursionError) as error:
         reraise_if_from_handler(error)

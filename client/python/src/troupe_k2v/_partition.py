@@ -1,6 +1,5 @@
 """The operations on a partition. `Partition` and `AsyncPartition` make methods of them."""
 
-import json
 import math
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -351,7 +350,7 @@ def delete_range(
         )
     body = wire.body([{"partitionKey": self.key, **bounds}])
     call = Call("POST", Safety.SINGLE_WRITE, query={"delete": ""}, body=body)
-    return self._caller.call(call, lambda answer: int(json.loads(answer.body)[0]["deletedItems"]))
+    return self._caller.call(call, lambda answer: int(answer.json()[0]["deletedItems"]))
 
 
 def pages(
@@ -425,7 +424,7 @@ def _take(
     self: BasePartition, fields: Mapping[str, object], parse: Callable[[Any], T], **options: Any
 ) -> Steps[list[T]]:
     call = Call("POST", Safety.IDENTIFIED_WRITE, self.key, {"take": ""}, body=wire.body(fields), **options)
-    return self._caller.call(call, lambda answer: [*map(parse, json.loads(answer.body)["items"])])
+    return self._caller.call(call, lambda answer: [*map(parse, answer.json()["items"])])
 
 
 def _result(value: object) -> bytes | Delete:
@@ -479,7 +478,7 @@ def _search(
     parse_entry: Callable[[Any], T],
 ) -> Pager[T]:
     def parse(answer: Answer) -> tuple[list[T], str | None]:
-        result: Any = json.loads(answer.body)[0]
+        result: Any = answer.json()[0]
         return [parse_entry(entry) for entry in result["items"]], result["nextStart"]
 
     def fetch(start: str | None, size: int) -> Steps[tuple[list[T], str | None]]:

@@ -44,25 +44,30 @@ def canonical_query(query: Iterable[tuple[str, str]]) -> str:
 
 
 class Signer:
-    """Signs requests during one second. A path is given as it is sent, and header names are in lower case."""
+    """Signs requests during one second. A path is given as it is sent, and header names are in lower case.
+
+    A `query_string` is the result of `canonical_query`.
+    """
 
     def __init__(self, credentials: Credentials, region: str, unix_seconds: int, service: str = "k2v") -> None:
         self.credentials = credentials
         self.unix_seconds = unix_seconds
         self._date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(unix_seconds))
         self._scope = f"{self._date[:8]}/{region}/{service}/aws4_request"
-        self._key = encode_text(f"AWS4{credentials.secret_access_key}")
+        key = encode_text(f"AWS4{credentials.secret_access_key}")
         for part in self._scope.split("/"):
-            self._key = hmac.digest(self._key, encode_text(part), "sha256")
+            key = hmac.digest(key, encode_text(part), "sha256")
+        # All that is signed begins alike, and copying this state costs less than a new HMAC.
+        self._mac = hmac.new(key, f"{ALGORITHM}\n{self._date}\n{self._scope}\n".encode(), "sha256")
 
     def headers(
-        self, method: str, path: str, query: Iterable[tuple[str, str]], headers: Mapping[str, str], body_hash: str
+        self, method: str, path: str, query_string: str, headers: Mapping[str, str], body_hash: str
     ) -> dict[str, str]:
         """`headers`, which include `host`, with the date, the session token and the signature over all of them."""
         signed = {**headers, "x-amz-date": self._date}
         if self.credentials.session_token:
             signed["x-amz-security-token"] = self.credentials.session_token
-        signature = self._signature(method, path, query, signed, body_hash)
+        signature = self._signature(method, path, query_string, signed, body_hash)
         names = ";".join(sorted(signed))
         credential = f"{self.credentials.access_key_id}/{self._scope}"
         signed["authorization"] = f"{ALGORITHM} Credential={credential}, SignedHeaders={names}, Signature={signature}"
@@ -88,17 +93,17 @@ class Signer:
         ]
         if self.credentials.session_token:
             signed.append(("X-Amz-Security-Token", self.credentials.session_token))
-        return f"{canonical_query(signed)}&X-Amz-Signature={self._signature(method, path, signed, headers, body_hash)}"
+        query_string = canonical_query(signed)
+        return f"{query_string}&X-Amz-Signature={self._signature(method, path, query_string, headers, body_hash)}"
 
-    def _signature(
-        self, method: str, path: str, query: Iterable[tuple[str, str]], headers: Mapping[str, str], body_hash: str
-    ) -> str:
+    def _signature(self, method: str, path: str, query_string: str, headers: Mapping[str, str], body_hash: str) -> str:
         names = sorted(headers)
         lines = "".join([f"{name}:{' '.join(headers[name].split())}\n" for name in names])
         # The path is encoded once more, and never normalised.
-        request = "\n".join([method, quote(path), canonical_query(query), lines, ";".join(names), body_hash])
-        text = "\n".join([ALGORITHM, self._date, self._scope, hashlib.sha256(request.encode()).hexdigest()])
-        return hmac.digest(self._key, text.encode(), "sha256").hex()
+        request = "\n".join([method, quote(path), query_string, lines, ";".join(names), body_hash])
+        mac = self._mac.copy()
+        mac.update(hashlib.sha256(request.encode()).hexdigest().encode())
+        return mac.hexdigest()
 
 
 def derive(parent: Credentials, policy: Mapping[str, object]) -> Credentials:

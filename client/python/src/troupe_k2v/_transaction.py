@@ -1,7 +1,6 @@
 """The operations of a transaction, their results, and the request that carries them."""
 
 import base64
-import json
 import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -150,7 +149,7 @@ def send(
     unsettled: Unsettled | None = None,
 ) -> Steps[list[Result]]:
     def parse(answer: Answer) -> list[Result]:
-        entries = json.loads(answer.body)["results"]
+        entries = answer.json()["results"]
         return [_result(partition_key, op, entry) for op, entry in zip(fields, entries, strict=True)]
 
     fields = [arguments.check("an operation", op, Op)._fields for op in arguments.elements("ops", ops)]

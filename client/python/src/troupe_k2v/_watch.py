@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
-from ._calls import Call, Caller, Safety, Throttle, backoff, in_answer, is_transient, parsing
+from ._calls import PARSE_ERRORS, Call, Caller, Safety, Throttle, backoff, garbled, in_answer, is_transient
 from ._effects import Emit, Stream
 from ._errors import K2VError, SlowDown, Unavailable
 from ._items import Change, CursorMoved, ItemChanged, Prune, Ready, Reset
@@ -83,8 +83,10 @@ def follow(
                 while chunk := (yield from connection.read()):
                     on_bytes()
                     for name, data in parser.feed(chunk):
-                        with parsing(call, headers):
+                        try:
                             change = _change(name, data, parser.cursor)
+                        except PARSE_ERRORS as error:
+                            raise garbled(call, headers, error) from error
                         has_advanced = isinstance(change, ItemChanged | Prune) and parser.cursor != cursor
                         cursor = parser.cursor
                         if has_advanced or isinstance(change, Ready):

@@ -1,7 +1,6 @@
-"""The JSON and the headers of the K2V API. The parsers raise built-in exceptions, which `parsing` converts."""
+"""The JSON and the headers of the K2V API. The parsers raise built-in exceptions, which `garbled` converts."""
 
 import base64
-import json
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -9,14 +8,14 @@ from . import _arguments as arguments
 from ._arguments import DELETE, OMITTED
 from ._calls import TOKEN, Answer, Call, Safety
 from ._errors import InvalidRequest
-from ._items import Content, Item, Version, Write, encode_text, encode_value
+from ._items import JSON, Content, Item, Version, Write, encode_text, encode_value
 
 ETAG = "x-troupe-etag"
 """The same as `ETag`, which a compressing proxy rewrites."""
 
 
 def body(document: object) -> bytes:
-    return encode_text(json.dumps(document, ensure_ascii=False, separators=(",", ":")))
+    return encode_text(JSON.encode(document))
 
 
 def given(**fields: object) -> dict[str, object]:
@@ -66,7 +65,7 @@ def listed_item(partition_key: str, entry: Mapping[str, Any]) -> Item:
 
 
 def read_item(partition_key: str, sort_key: str, answer: Answer) -> Item:
-    values = [] if answer.status == 404 else json.loads(answer.body)
+    values = [] if answer.status == 404 else answer.json()
     times = answer.headers.get("x-troupe-expires", "").replace(",", " ").split()
     expires = [None if time == "never" else float(time) for time in times]
     return Item(partition_key, sort_key, *_siblings(values, expires), answer.headers[TOKEN], answer.headers[ETAG])
@@ -77,7 +76,7 @@ def version(answer: Answer) -> Version:
 
 
 def versions(answer: Answer) -> list[Version]:
-    return [Version(entry["ct"], entry["etag"]) for entry in json.loads(answer.body)]
+    return [Version(entry["ct"], entry["etag"]) for entry in answer.json()]
 
 
 def _siblings(

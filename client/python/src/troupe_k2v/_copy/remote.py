@@ -1,7 +1,6 @@
 """The requests of a copy."""
 
 import base64
-import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -59,7 +58,7 @@ def read_receipt(partition: BasePartition, key: str) -> Steps[tuple[Item, str]]:
     """Returns a stamp too. The read is isolated, so it shows every batch of which a watch has shown a part."""
 
     def parse(answer: Answer) -> tuple[Item, str]:
-        [result] = json.loads(answer.body)["results"]
+        [result] = answer.json()["results"]
         return wire.listed_item(partition.key, {**result, "expires": result.get("vExpires")}), answer.headers[STAMP]
 
     body = wire.body({"ops": [{"sk": key, "get": True}]})
@@ -70,7 +69,7 @@ def read_receipt(partition: BasePartition, key: str) -> Steps[tuple[Item, str]]:
 @as_method
 def count_items(partition: BasePartition) -> Steps[int]:
     call = Call("GET", Safety.READ, query={"prefix": partition.key, "limit": "1"})
-    return partition._caller.call(call, lambda answer: int(json.loads(answer.body)["partitionKeys"][0]["entries"]))
+    return partition._caller.call(call, lambda answer: int(answer.json()["partitionKeys"][0]["entries"]))
 
 
 def remove_receipts(partition: Partition, unused_seconds: float) -> int:
