@@ -9,7 +9,7 @@ clients() {
     PATH=$programs:$PATH
     export PYTHONDONTWRITEBYTECODE=1
     # In a copy, so that the tests can import only what is installed.
-    cp -r --parents client/{python,javascript}/tests tests/{clients/python_js,vectors} docs/how-to/tls.md "$scratch"
+    cp -r --parents client/{python,javascript}/tests tests/{clients/python_js,vectors} docs/how-to/{tls,own-application}.md "$scratch"
     cd "$scratch"
     start_node "$scratch/dev" troupe dev
     eval "$(grep '^export ' "$node_output")"

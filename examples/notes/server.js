@@ -12,7 +12,7 @@ const BODY_BYTES_MAX = 1000
 
 async function answer(request, response) {
   const { url, headers } = request
-  // The proxy has asked for the password on the way here.
+  // The proxy has signed the user in on the way here.
   if (url === '/api/sign-in') return response.writeHead(303, { location: '/' }).end()
 
   const call = calls.get(url)

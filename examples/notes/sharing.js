@@ -12,8 +12,11 @@ import { Bucket, NEVER, PreconditionFailed } from 'troupe-k2v'
 
 /** A removed account or an old password is of use for at most this long. */
 const CREDENTIALS_SECONDS = 600
-/** For each notebook, and all its members together. */
-const LIMITS = { requestsPerSecond: 50, bytesPerSecond: 50_000, storedBytes: 200_000 }
+/**
+ * For each notebook, and all its members together. A typist sends the whole note about five times a
+ * second, in base64, and each device receives it. For 30 kB and two devices, that is 600 kB/s.
+ */
+const LIMITS = { requestsPerSecond: 50, bytesPerSecond: 2_000_000, storedBytes: 200_000 }
 /** Each notebook has its own limits, so their number bounds what a user can store. */
 const NOTEBOOKS_MAX = 50
 
@@ -185,9 +188,13 @@ async function checkMember(user, notebook) {
   throw new Refusal(403, 'This notebook is not shared with you.')
 }
 
+/**
+ * Allows e-mail addresses. Never allow braces: if a sign-in service names no user, some versions of
+ * Caddy send a `{placeholder}`, which would be one account for everybody.
+ */
 export function checkUser(name) {
-  if (typeof name === 'string' && /^[a-z0-9-]{1,32}$/.test(name)) return name
-  throw new Refusal(400, "A user's name has 1 to 32 lower-case letters, digits or hyphens.")
+  if (typeof name === 'string' && /^[a-zA-Z0-9][\w.@+-]{0,63}$/.test(name)) return name
+  throw new Refusal(400, "A user's name has 1 to 64 of A-Z, a-z, 0-9 and, after the first, ._@+-")
 }
 
 function nameOf(owner, title) {

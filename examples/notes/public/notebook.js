@@ -10,6 +10,8 @@ const HUES = [90, 150, 240, 20, 300]
 export class Notebook {
   /** Why the device could not store the last edit, or read the notes. */
   error
+  /** Whether the copy has caught up with the store at least once since the page opened. */
+  hasBeenLive = false
   #element
   #cards = new Map()
   /** The ids of the notes that wait for `#reconcile`. */
@@ -30,6 +32,7 @@ export class Notebook {
     this.copy = copy
     this.#onChange = onChange
     copy.addEventListener('change', ({ keys }) => {
+      this.hasBeenLive ||= copy.status.live
       if (this.#element) keys.forEach((id) => this.#schedule(id))
       onChange()
     })
@@ -37,6 +40,10 @@ export class Notebook {
 
   get isSaving() {
     return [...this.#cards.values()].some((card) => card.unsavedEdits > 0)
+  }
+
+  get largestUnsentBytes() {
+    return Math.max(0, ...[...this.#cards.values()].map((card) => card.unsentBytes))
   }
 
   /** Returns the element with the cards. They are drawn only from the first call on. */
@@ -155,6 +162,8 @@ class Card {
   element = document.getElementById('note').content.firstElementChild.cloneNode(true)
   /** The number of edits that are not on the disk yet. */
   unsavedEdits = 0
+  /** The size of its value while the store has yet to confirm an edit, and otherwise 0. */
+  unsentBytes = 0
   /** Where its edits go while its own item is damaged. */
   spareId = newId()
   #doc = new Y.Doc()
@@ -178,6 +187,7 @@ class Card {
 
   show(value, { isDamaged, isUnsent }) {
     this.element.classList.toggle('unsent', isUnsent)
+    this.unsentBytes = isUnsent ? value.length : 0
     // The end of the composition shows the note again.
     if (this.#fields.some((field) => field.isComposing)) return
 

@@ -1,11 +1,13 @@
 // The page around the notes: the list of notebooks, their guests, and the status. It starts from
 // what this browser knew last, so only the first visit waits for the network.
 
-import { call, isSignedOut } from './backend.js'
+import { call, isSignedOut, Unreachable } from './backend.js'
 import { Notebook } from './notebook.js'
 
 /** How soon a visible page shows an invitation. */
 const REFRESH_MS = 3_000
+/** From this size on, the status names a note's size as the reason for a wait. */
+const LARGE_NOTE_KB = 10
 
 const element = (id) => document.getElementById(id)
 let user = localStorage.getItem('user')
@@ -16,6 +18,8 @@ const opened = new Map()
 /** The names of the notebooks that the user may accept. They have no copy until then. */
 let invitations = []
 let refreshes = 0
+/** Why the last refresh has failed. */
+let accountError
 
 function remembered() {
   return JSON.parse(localStorage.getItem(`notebooks of ${user}`)) ?? {}
@@ -43,8 +47,12 @@ function select(notebook) {
 /** Asks the backend who is signed in, and which notebooks they have. */
 async function refresh() {
   const number = ++refreshes
-  const account = await call('account').catch(() => undefined)
-  if (!account || number !== refreshes) return showStatus()
+  const [{ value: account, reason }] = await Promise.allSettled([call('account')])
+  if (number !== refreshes) return
+  accountError = reason
+  showStatus()
+  if (!account) return
+
   if (user && user !== account.user) {
     localStorage.setItem('user', account.user)
     return location.reload()
@@ -159,20 +167,32 @@ function statusText(notebook) {
   if (notebook?.error) return `Not saved: ${notebook.error.message}`
   if (isSignedOut) return 'Not signed in'
   if (user && !selected()) return 'Add a notebook to begin'
-  if (!notebook) return 'Connecting'
+  if (!notebook) return accountError?.message ?? 'Connecting'
 
   const { state } = known[selected()]
   const why = partsOf(selected()).owner === user ? 'Deleted' : 'No longer shared with you'
   if (state === 'gone') return `${why}: edits stay on this device`
   if (state === 'deleting') return 'Being deleted: if this lasts, delete it again'
+  return failureText(notebook.copy.status) ?? progressText(notebook)
+}
 
-  const { live, offline, unsent, error } = notebook.copy.status
-  if (error?.code === 'SlowDown') return 'Slowed down: your edits will be sent shortly'
-  if (error?.code === 'QuotaExceeded') return 'This notebook is full: shorten or delete a note'
-  if (error?.code === 'MaybeSent') return 'A note is held back: edit it to send it'
+function failureText({ offline, unsent, error }) {
+  if (!error) return undefined
+  if (error.code === 'SlowDown') return 'Slowed down: edits wait for this notebook’s rate limit'
+  if (error.code === 'QuotaExceeded') return 'This notebook is full: shorten or delete a note'
+  if (error.code === 'MaybeSent') return 'A note is held back: edit it to send it'
+
+  // A copy that gets no credentials counts as offline, although the server may have said why.
+  if (accountError && !(accountError instanceof Unreachable)) return accountError.message
   if (offline && unsent) return `Offline, ${unsent} ${unsent === 1 ? 'note' : 'notes'} to send`
-  if (offline) return 'Offline'
-  if (error) return `Not sent: ${error.message}`
+  return offline ? 'Offline' : `Not sent: ${error.message}`
+}
+
+function progressText(notebook) {
+  const { live, unsent } = notebook.copy.status
+  const kB = Math.round(notebook.largestUnsentBytes / 1000)
+  if (kB >= LARGE_NOTE_KB) return `Sending a large note whole (${kB} kB)`
+  if (!live && notebook.hasBeenLive) return 'Catching up: the notebook or the network is busy'
   if (unsent || notebook.isSaving) return 'Saving'
   return live ? 'Saved' : 'Connecting'
 }

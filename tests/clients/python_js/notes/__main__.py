@@ -1,8 +1,10 @@
 """Uses examples/notes in Chromium, behind Caddy.
 
-python -m notes processes FOLDER [SCREENSHOTS]    a copy of the example, after its build; the environment is that of
-                                                  `troupe dev`, and `troupe`, `node` and `caddy` are on the path
-python -m notes compose FOLDER [SCREENSHOTS]      the example within the repository; needs the image `troupe`
+python -m notes processes FOLDER [PICTURE]    a copy of the example, after its build; the environment is that of
+                                              `troupe dev`, and `troupe`, `node` and `caddy` are on the path
+python -m notes compose FOLDER [PICTURE]      the example within the repository; needs the image `troupe`
+
+PICTURE is a file for a screenshot, such as the README's docs/images/notes.png.
 """
 
 import shutil
@@ -13,11 +15,11 @@ from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from . import attacks, stories, typists
+from . import attacks, picture, sign_in, stories, typists
 from .sites import Compose, Processes
 
 
-def main(kind: str, folder: str, screenshots: str | None = None) -> None:
+def main(kind: str, folder: str, picture_file: str | None = None) -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     with ExitStack() as cleanup, sync_playwright() as playwright:
         site = {"processes": Processes, "compose": Compose}[kind](Path(folder).resolve(), cleanup)
@@ -32,9 +34,8 @@ def main(kind: str, folder: str, screenshots: str | None = None) -> None:
         stories.a_notebook_is_shared(site, ann, bob)
         typists.edit_together(ann, bob)
         stories.offline_edits_are_merged(ann, bob)
-        if screenshots:
-            ann.screenshot(path=f"{screenshots}/laptop.png")
-            bob.screenshot(path=f"{screenshots}/phone.png")
+        if picture_file:
+            picture.take(devices, picture_file)
         stories.a_tab_opens_on_a_silent_network(site, ann, bob)
         attacks.an_identity_cannot_be_forged(site)
         attacks.another_site_cannot_call(site)
@@ -54,6 +55,10 @@ def main(kind: str, folder: str, screenshots: str | None = None) -> None:
             stories.notes_and_accounts_outlast_their_containers(site, devices)
             stories.a_removed_account_is_signed_out(site, bob)
             stories.the_guide_restores_accounts_and_opens_the_console(site, devices)
+        else:
+            ann.context.close()
+            bob.context.close()
+            sign_in.use_a_service(site, devices)
         assert not devices.errors, devices.errors
     print("the notes example works")
 

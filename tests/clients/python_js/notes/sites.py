@@ -21,6 +21,7 @@ PASSWORD = "secret"
 # Of bcrypt's lowest cost. Caddy's own hashes take a second to make, and another to check.
 CHEAP_HASH = "$2b$04$8/XYBnaa9ZhI.ZjskZ/TJeZ/h6rmLcmdMuQ1HWWJbDkj0ec2TJR16"
 START_SECONDS_MAX = 120
+GUIDE = Path(__file__).resolve().parents[4] / "docs/how-to/own-application.md"
 
 
 def run(*command, **options) -> str:
@@ -79,15 +80,24 @@ class Processes(Site):
         caddyfile = re.sub("/data|/run/notes", str(self.scratch), caddyfile)
         (self.scratch / "Caddyfile").write_text(caddyfile.replace(" /srv/", f" {folder}/"))
 
-        def start(*command, **variables) -> subprocess.Popen:
-            with open(self.scratch / "log", "a") as log:
-                process = subprocess.Popen(command, cwd=self.scratch, env={**os.environ, **variables}, stderr=log)
-            cleanup.callback(process.wait)
-            cleanup.callback(process.kill)
-            return process
+        self.cleanup = cleanup
+        self.start("node", folder / "server.js", "backend.sock", K2V_URL="", K2V_BUCKET="notes")
+        self.start_proxy()
 
-        start("node", folder / "server.js", "backend.sock", K2V_URL="", K2V_BUCKET="notes")
-        self.proxy = start(
+    def start(self, *command, **variables) -> subprocess.Popen:
+        with open(self.scratch / "log", "a") as log:
+            process = subprocess.Popen(command, cwd=self.scratch, env={**os.environ, **variables}, stderr=log)
+        self.cleanup.callback(process.wait)
+        self.cleanup.callback(process.kill)
+        return process
+
+    def restart_proxy(self) -> None:
+        self.proxy.kill()
+        self.proxy.wait()
+        self.start_proxy()
+
+    def start_proxy(self) -> None:
+        self.proxy = self.start(
             "caddy", "run", NOTES_DOMAIN=self.url, XDG_CONFIG_HOME=self.scratch, XDG_DATA_HOME=self.scratch
         )
         self.await_page()

@@ -4,7 +4,7 @@ import re
 
 from playwright.sync_api import Browser, Locator, Page, expect
 
-from .sites import PASSWORD, Compose, Site, run
+from .sites import GUIDE, PASSWORD, Compose, Site, run
 
 expect.set_options(timeout=60_000)
 
@@ -242,10 +242,11 @@ def limits_are_shown(bob: Page) -> None:
     text(bob, 0).fill("A short story")
     expect(status(bob)).to_have_text("Saved")
 
-    # One request uses up the bytes of half a minute. Only small requests pass that debt.
+    # One batch counts as the requests of almost half a minute.
     bob.evaluate(KEEP_CREDENTIALS, {"owner": "bob", "title": "Notes"})
-    bob.evaluate("kept.partition('notebooks/bob/Notes/flood').set('a', 'v'.repeat(1.2e6)).catch(() => {})")
-    text(bob, 0).fill("A poem " * 1000)
+    with bob.expect_response(lambda response: "search" in response.url and response.ok):
+        bob.evaluate("void kept.read(Array(14_000).fill(['notebooks/bob/Notes/flood', 'a'])).catch(() => {})")
+    text(bob, 0).fill("A poem")
     expect(status(bob)).to_contain_text("Slowed down")
 
 
@@ -294,8 +295,7 @@ def a_removed_account_is_signed_out(site: Compose, bob: Page) -> None:
 
 
 def the_guide_restores_accounts_and_opens_the_console(site: Compose, devices: Devices) -> None:
-    page_text = (site.folder / "../../docs/how-to/own-application.md").read_text()
-    guide = page_text.replace("&&\n", "&& ").splitlines()
+    guide = GUIDE.read_text().replace("&&\n", "&& ").splitlines()
 
     def follow(words: str) -> str:
         (command,) = (line for line in guide if line.startswith("docker") and words in line)

@@ -1,5 +1,10 @@
 """Ann and Bob edit one note at the same time. It is the newest of the notebook that they share."""
 
+import base64
+import json
+import re
+from contextlib import contextmanager
+
 from playwright.sync_api import Page, expect
 
 from .stories import card, confirm, status, text, write
@@ -12,6 +17,8 @@ def edit_together(ann: Page, bob: Page) -> None:
     a_selection_is_replaced_and_only_that_is_undone(ann, bob)
     an_input_method_is_not_interrupted(ann, bob)
     emoji_and_equal_letters_are_told_apart(ann, bob)
+    a_large_note_stays_within_the_rate(ann, bob)
+    a_wait_is_explained(ann, bob)
     confirm(card(ann, 0).get_by_role("button", name="Delete"))
     expect(card(bob, 0).get_by_label("Title")).to_have_value("Groceries")
 
@@ -110,3 +117,46 @@ def emoji_and_equal_letters_are_told_apart(ann: Page, bob: Page) -> None:
     both_see(ann, bob, "🈂 aa")
     bob.keyboard.type("b")
     both_see(ann, bob, "🈂 aba")
+
+
+def a_large_note_stays_within_the_rate(ann: Page, bob: Page) -> None:
+    """Beyond the rate, watches slow down without an error. So this compares sizes, and no times."""
+    value = "word " * 6_000
+    begin_with(ann, bob, value)
+    with ann.expect_request(re.compile("[?&]stamp")) as sent:
+        ann.keyboard.type("s")
+    both_see(ann, bob, value + "s")
+
+    policy = json.loads(base64.urlsafe_b64decode(sent.value.headers["x-amz-security-token"] + "=="))
+    # Two typists each send five batches a second, which go up once and down to both.
+    needed = len(sent.value.post_data_buffer) * 2 * 5 * 3
+    assert needed <= policy["bytesPerSecond"], (needed, policy)
+
+
+def a_wait_is_explained(ann: Page, bob: Page) -> None:
+    longer = "word " * 6_001
+    with held_requests(ann, "stamp"):
+        text(ann, 0).fill(longer)
+        expect(status(ann)).to_have_text("Sending a large note whole (30 kB)")
+        ann.locator("footer").scroll_into_view_if_needed()
+        expect(status(ann)).to_be_in_viewport()
+    both_see(ann, bob, longer)
+    begin_with(ann, bob, "short")
+
+    # A copy begins a new watch after each write.
+    with held_requests(ann, "watch"):
+        text(ann, 0).fill("shorter")
+        expect(status(ann)).to_contain_text("Catching up")
+    both_see(ann, bob, "shorter")
+
+
+@contextmanager
+def held_requests(page: Page, parameter: str):
+    """The page's requests with this query parameter wait until the end of the block."""
+    held = []
+    is_holding = True
+    page.route(re.compile(f"[?&]{parameter}"), lambda route: held.append(route) if is_holding else route.continue_())
+    yield
+    is_holding = False
+    for route in held:
+        route.continue_()
