@@ -118,7 +118,14 @@ impl ContinuousBackup {
         } = self;
         let repository = Repository::open_or_create(&self.location, self.recipient.clone())?;
         let (id, _) = service.membership()?;
-        history::claim(Cluster(service), id, &repository, Some(service.node), false).await?;
+        history::claim(
+            Cluster(service),
+            id,
+            &repository,
+            Some(service.node),
+            options,
+        )
+        .await?;
         self.stand_by(&repository).await?;
 
         let leases = &Leases::new(&repository);

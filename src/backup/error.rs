@@ -35,7 +35,8 @@ pub enum BackupError {
     )]
     NoCredentials,
     #[error(
-        "the repository belongs to the user with id {0}, who could not use what root adds to it: run the command as that user"
+        "the repository belongs to the user with id {0}, who could not use what root adds to it: \
+         run the command as that user, or name a new folder"
     )]
     OtherOwner(u32),
     #[error("the repository {location} cannot be used: {}. {advice}", with_cause(.source))]
@@ -59,6 +60,12 @@ pub enum BackupError {
          folder or prefix"
     )]
     OtherCluster(String),
+    #[error(
+        "the backups in {0} are encrypted to another key, which would not open this one: give \
+         their recipient and its authentication key. To change the key on purpose, run \
+         `troupe backup create --new-key` once with the new one"
+    )]
+    OtherKey(String),
     #[error(
         "a copy of this cluster writes to {0}, or this cluster was set back to an earlier state: give the one that is not \
          the original another repository"

@@ -5,12 +5,14 @@
 //! only the notes from before it was made, and so has a cluster that was set back. A manifest whose
 //! note it lacks is therefore of another history.
 
+use crate::capture::BackupOptions;
 use crate::cluster::Cluster;
 use crate::cluster::request::Request;
 use crate::error::BackupError;
 use crate::limits::{HISTORY_BACKUPS_MAX, HISTORY_SPAN};
 use crate::record::encode;
 use crate::repository::Repository;
+use crate::repository::claim::ClaimRights;
 use crate::repository::names::{Manifest, ManifestBody, Name, RunId};
 use futures_util::{StreamExt, TryStreamExt};
 use sha2::{Digest, Sha256};
@@ -20,13 +22,13 @@ use troupe_base::ids::{ClusterId, NodeId};
 
 /// [Claims](Repository::claim) a repository for the commands, or also for a node's continuous
 /// backup. The cluster notes the location, and from then on an empty one is a disk that is not
-/// mounted, unless it `is_new`.
+/// mounted, unless the `options` ask for a new repository.
 pub(crate) async fn claim(
     cluster: Cluster<'_>,
     id: ClusterId,
     repository: &Repository,
     shipper: Option<NodeId>,
-    is_new: bool,
+    options: &BackupOptions,
 ) -> Result<(), BackupError> {
     let note_of = |user: Option<NodeId>| {
         let digest = Sha256::digest(encode(&(id, user, repository.location.absolute())));
@@ -35,7 +37,11 @@ pub(crate) async fn claim(
 
     let noted: Option<u64> = cluster.ask(Request::Noted(note_of(shipper))).await?;
     let is_unused = noted == Some(0);
-    repository.claim(id, !is_unused && !is_new).await?;
+    let rights = ClaimRights {
+        may_begin: is_unused || options.is_repository_new,
+        may_change_key: options.is_key_new,
+    };
+    repository.claim(id, rights).await?;
 
     if is_unused {
         // The backup goes on even if the note is not stored: a cluster whose disks fail needs it

@@ -48,7 +48,7 @@ pub struct Verification {
 pub struct ObjectFault {
     /// Its path in the repository.
     pub object: String,
-    /// `damaged`, `missing` or `not authentic`.
+    /// One of the constants of this type.
     pub fault: &'static str,
     /// How many backups are affected.
     pub backups: u64,
@@ -58,7 +58,15 @@ pub struct ObjectFault {
     pub to: Option<BackupTime>,
 }
 
-const MISSING: &str = "missing";
+impl ObjectFault {
+    /// Its checksum or its content is wrong.
+    pub const DAMAGED: &str = "damaged";
+    pub const MISSING: &str = "missing";
+    /// It is intact, but was written with another key or by another cluster.
+    pub const NOT_AUTHENTIC: &str = "not authentic";
+    /// It is intact, but was written by another version of the program.
+    pub const OTHER_FORMAT: &str = "other format";
+}
 
 struct Verifier<'r> {
     repository: &'r Repository,
@@ -135,7 +143,7 @@ pub fn verify<'a>(
         } = verifier;
         // A prune beside the verification has deleted these.
         faults.retain(|name, fault| {
-            fault.fault != MISSING || fault.backups > 0 || *name == Name::Repository
+            fault.fault != ObjectFault::MISSING || fault.backups > 0 || *name == Name::Repository
         });
         result.faults.extend(faults.into_values());
         result.has_fault_since |= since.is_none() && !result.faults.is_empty();
@@ -182,9 +190,10 @@ impl Verifier<'_> {
         self.read.insert(ObjectId::of(&name.to_string()));
         let fault = match outcome {
             Err(BackupError::NoIdentity) => return Ok(None),
-            Err(BackupError::Missing(_)) => MISSING,
-            Err(BackupError::Damaged(_) | BackupError::OtherFormat(_)) => "damaged",
-            Err(BackupError::NotAuthentic(_)) => "not authentic",
+            Err(BackupError::Missing(_)) => ObjectFault::MISSING,
+            Err(BackupError::Damaged(_)) => ObjectFault::DAMAGED,
+            Err(BackupError::OtherFormat(_)) => ObjectFault::OTHER_FORMAT,
+            Err(BackupError::NotAuthentic(_)) => ObjectFault::NOT_AUTHENTIC,
             outcome => return outcome.map(Some),
         };
         self.faults.entry(name).or_insert(ObjectFault {

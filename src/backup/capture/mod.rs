@@ -54,6 +54,8 @@ pub struct BackupOptions {
     pub has_plain_secrets: bool,
     /// Whether it may begin a repository where there was one before.
     pub is_repository_new: bool,
+    /// Whether it may change the key of the repository.
+    pub is_key_new: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -93,7 +95,7 @@ pub fn create<'a>(
         } = cluster.describe(false).await?;
         // An unknown bucket is refused before the repository is touched.
         selected(&catalog, options)?;
-        history::claim(cluster, id, repository, None, options.is_repository_new).await?;
+        history::claim(cluster, id, repository, None, options).await?;
         history::check(cluster, repository).await?;
 
         let leases = Leases::new(repository);

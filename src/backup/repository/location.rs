@@ -48,16 +48,19 @@ impl RepositoryLocation {
         path.display().to_string()
     }
 
-    /// Creates a folder unless it `has_existed`, but not its parents: their absence usually means
-    /// that a disk is not mounted.
-    pub(super) fn prepare(&self, has_existed: bool) -> Result<(), BackupError> {
+    /// Creates a folder if it `may_begin`, but not its parents: their absence usually means that a
+    /// disk is not mounted. Keeps root out of another user's repository, also of an empty one.
+    pub(super) fn prepare(&self, may_begin: bool) -> Result<(), BackupError> {
         let RepositoryLocation::Folder(path) = self else {
             return Ok(());
         };
-        if !has_existed {
+        if may_begin {
             create_folder(path).map_err(|error| self.failure(error))?;
         }
-        match fs::metadata(path.join("repository")).map(|file| file.uid()) {
+
+        // The first read reports a folder that cannot be examined.
+        let owned = fs::metadata(path.join("repository")).or_else(|_| fs::metadata(path));
+        match owned.map(|file| file.uid()) {
             Ok(owner) if rustix::process::geteuid().is_root() && ![0, NOBODY].contains(&owner) => {
                 Err(BackupError::OtherOwner(owner))
             }

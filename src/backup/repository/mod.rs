@@ -1,5 +1,6 @@
 //! The place where backups are kept.
 
+pub(crate) mod claim;
 pub(crate) mod encryption;
 pub(crate) mod lease;
 pub(crate) mod location;
@@ -151,36 +152,6 @@ impl Repository {
         }
     }
 
-    /// Checks that `cluster` may add backups. Otherwise the empty cluster that replaces a lost one
-    /// would bury the backups that it is about to restore, and a forgotten option would put plain
-    /// items beside encrypted ones. A repository that `has_existed` is not begun anew.
-    pub(crate) async fn claim(
-        &self,
-        cluster: ClusterId,
-        has_existed: bool,
-    ) -> Result<(), BackupError> {
-        self.location.prepare(has_existed)?;
-        self.cluster.set(Some(cluster));
-        match self.get(Name::Repository).await {
-            Err(BackupError::Missing(_)) if has_existed => {
-                return Err(BackupError::Vanished(self.location.to_string()));
-            }
-            Err(BackupError::Missing(_)) => self.put(Name::Repository, &()).await?,
-            Err(BackupError::NotAuthentic(_)) => {
-                return Err(BackupError::OtherCluster(self.location.to_string()));
-            }
-            read => read?,
-        }
-
-        if self.recipient.is_none()
-            && let Some(newest) = self.manifests().try_next().await?
-            && intact(self.contents(newest).await)?.is_some_and(|contents| contents.is_encrypted)
-        {
-            return Err(BackupError::WouldBePlain);
-        }
-        Ok(())
-    }
-
     /// The object is durable when this returns, and appears whole or not at all. It is not
     /// encrypted.
     pub(crate) async fn put(
@@ -234,11 +205,12 @@ impl Repository {
 
     /// Downloads, checks, decrypts and decompresses an object.
     pub(crate) async fn content(&self, name: Name) -> Result<Vec<u8>, BackupError> {
+        self.unpack(name, &self.download(name).await?)
+    }
+
+    async fn download(&self, name: Name) -> Result<Vec<u8>, BackupError> {
         let object = self.found(self.storage.get(&name.to_string()).await)?;
-        self.unpack(
-            name,
-            &object.ok_or_else(|| BackupError::Missing(name.to_string()))?,
-        )
+        object.ok_or_else(|| BackupError::Missing(name.to_string()))
     }
 
     pub(crate) async fn contents(&self, manifest: Manifest) -> Result<Contents, BackupError> {

@@ -9,7 +9,7 @@
 //!
 //! The checksum finds damage without any key. The tag binds the bytes to their name and their
 //! cluster, and is checked before anything is decrypted or decompressed. `repository` only says
-//! which cluster to expect, and outlives changes of the key, so its tag is not checked.
+//! which cluster to expect, so readers do not check its tag. Writers do, to learn the key in use.
 
 use super::Repository;
 use super::encryption::{PrivateKeys, Recipient};
@@ -22,12 +22,29 @@ use troupe_base::ids::ClusterId;
 
 const MAGIC: &[u8] = b"troupe";
 const FORMAT: u8 = 5;
+const NO_TAG: [u8; 32] = [0; 32];
 
 /// The fastest regular level: a continuous backup shares its processor with clients.
 const ZSTD_LEVEL: i32 = 1;
 
 /// That level needs a window of 2^19 bytes.
 const ZSTD_WINDOW_LOG_MAX: u32 = 21;
+
+/// Who has written an object.
+#[derive(Clone, Copy)]
+pub(super) struct ObjectOrigin {
+    pub(super) cluster: ClusterId,
+    pub(super) key: KeyUsed,
+}
+
+/// The key of an object's tag.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum KeyUsed {
+    None,
+    /// One that the repository was opened with.
+    Own,
+    Other,
+}
 
 impl Repository {
     pub(crate) fn pack(
@@ -54,7 +71,7 @@ impl Repository {
         let tag = self
             .recipient
             .as_ref()
-            .map_or([0; 32], |recipient| recipient.auth_key.tag(&digest));
+            .map_or(NO_TAG, |recipient| recipient.auth_key.tag(&digest));
         object.extend([tag, checksum(&digest, &tag)].concat());
 
         if content.len().max(object.len()) as u64 >= OBJECT_BYTES_MAX {
@@ -97,6 +114,28 @@ impl Repository {
 
     /// The body of an object whose checksum, format, tag and cluster are right.
     fn authentic_body<'o>(&self, name: Name, object: &'o [u8]) -> Result<&'o [u8], BackupError> {
+        let (origin, body) = self.intact_body(name, object)?;
+        let has_keys = self.keys.is_some() || self.recipient.is_some();
+        let needs_tag = has_keys && name != Name::Repository;
+        let is_trusted = !needs_tag || origin.key == KeyUsed::Own;
+        let is_of_other_cluster = self
+            .cluster
+            .get()
+            .is_some_and(|expected| expected != origin.cluster);
+        if !is_trusted || is_of_other_cluster {
+            return Err(BackupError::NotAuthentic(name.to_string()));
+        }
+
+        self.cluster.set(Some(origin.cluster));
+        Ok(body)
+    }
+
+    /// The origin and the body of an object whose checksum and format are right.
+    pub(super) fn intact_body<'o>(
+        &self,
+        name: Name,
+        object: &'o [u8],
+    ) -> Result<(ObjectOrigin, &'o [u8]), BackupError> {
         let damaged = || BackupError::Damaged(name.to_string());
         let (rest, sum) = object.split_last_chunk().ok_or_else(damaged)?;
         let (rest, tag) = rest.split_last_chunk().ok_or_else(damaged)?;
@@ -110,24 +149,16 @@ impl Repository {
         let (cluster, body) = rest.split_first_chunk().ok_or_else(damaged)?;
 
         let own = self.recipient.iter().map(|recipient| recipient.auth_key);
-        let mut accepted = self
-            .keys
-            .iter()
-            .flat_map(PrivateKeys::accepted)
-            .chain(own)
-            .peekable();
-        let is_trusted = name == Name::Repository
-            || accepted.peek().is_none()
-            || accepted.any(|key| key.accepts(&digest, tag));
-        let is_of_other_cluster = self
-            .cluster
-            .get()
-            .is_some_and(|expected| expected.0 != *cluster);
-        if !is_trusted || is_of_other_cluster {
-            return Err(BackupError::NotAuthentic(name.to_string()));
-        }
-        self.cluster.set(Some(ClusterId(*cluster)));
-        Ok(body)
+        let mut accepted = self.keys.iter().flat_map(PrivateKeys::accepted).chain(own);
+        let key = if *tag == NO_TAG {
+            KeyUsed::None
+        } else if accepted.any(|key| key.accepts(&digest, tag)) {
+            KeyUsed::Own
+        } else {
+            KeyUsed::Other
+        };
+        let cluster = ClusterId(*cluster);
+        Ok((ObjectOrigin { cluster, key }, body))
     }
 }
 

@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
 const MARKER: &str = "repository";
@@ -24,8 +24,8 @@ pub(crate) enum Storage {
 
 pub(crate) struct Folder {
     path: PathBuf,
-    /// The [`MARKER`], as it was first seen. Backups stay readable without one.
-    marker: OnceLock<Vec<u8>>,
+    /// The [`MARKER`], as it was first seen or last written. Backups stay readable without one.
+    marker: Mutex<Option<Vec<u8>>>,
 }
 
 /// An object or a folder.
@@ -39,7 +39,7 @@ impl Storage {
     pub(crate) fn folder(path: PathBuf) -> Storage {
         Storage::Folder(Arc::new(Folder {
             path,
-            marker: OnceLock::new(),
+            marker: Mutex::default(),
         }))
     }
 
@@ -49,12 +49,18 @@ impl Storage {
         match self {
             Storage::Objects(store) => Ok(store.put(&name.into(), bytes.into()).await.map(drop)?),
             Storage::Folder(folder) => {
+                let new_marker = (name == MARKER).then(|| bytes.clone());
                 let write = move |root: &Path, name: &str| match write(root, name, &bytes) {
                     // A prune has removed a folder that was empty.
                     Err(error) if error.kind() == ErrorKind::NotFound => write(root, name, &bytes),
                     written => written,
                 };
-                folder.run(name, write).await
+                folder.run(name, write).await?;
+
+                if new_marker.is_some() {
+                    *folder.marker() = new_marker;
+                }
+                Ok(())
             }
         }
     }
@@ -124,6 +130,10 @@ impl Storage {
 }
 
 impl Folder {
+    fn marker(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
+        self.marker.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn run<T: Send + 'static>(
         self: &Arc<Folder>,
         name: &str,
@@ -132,7 +142,7 @@ impl Folder {
         let folder = Arc::clone(self);
         let name = name.to_owned();
         let work = move || {
-            let is_known = folder.marker.get().is_some();
+            let is_known = folder.marker().is_some();
             // A folder that has vanished must not pass for a missing object, so the error loses its
             // kind.
             let opened = File::open(&folder.path).map_err(|error| {
@@ -145,7 +155,7 @@ impl Folder {
 
             let root = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
             let is_own = match found(read(&root, MARKER))? {
-                Some(marker) => *folder.marker.get_or_init(|| marker.clone()) == marker,
+                Some(marker) => *folder.marker().get_or_insert_with(|| marker.clone()) == marker,
                 None => !is_known,
             };
             if is_own {

@@ -2,6 +2,7 @@
 
 use super::model::{Items, Model};
 use crate::capture::BackupRun;
+use crate::repository::claim::ClaimRights;
 use crate::repository::lease::{Leases, Purpose};
 use crate::repository::storage::Storage;
 use crate::{
@@ -24,6 +25,11 @@ const RECIPIENT: &str = "age1vtqq9lm7s7s72un8c632p9zev6zkl6vdan53ttavsfjjxu5qw5m
 const AUTH_KEY: &str = "93a575a589accf85580b13b658d3e738ef09bf4606649ccb83ebe08077342ff2e6b1931a";
 pub(super) const IDENTITY: &str =
     "AGE-SECRET-KEY-1UMK4CE9KMA8G4X8GA7ZT7QUJ6T4C9KZWWJFTFQYXMSNVFCESPEYQCTKYGJ";
+
+pub(super) const MAY_BEGIN: ClaimRights = ClaimRights {
+    may_begin: true,
+    may_change_key: false,
+};
 
 const NODE: NodeId = NodeId([0; 32]);
 
@@ -88,7 +94,7 @@ impl World {
             ..
         } = self;
         let leases = &Leases::new(&self.repository);
-        self.repository.claim(cluster.id, false).await?;
+        self.repository.claim(cluster.id, MAY_BEGIN).await?;
         leases.take(Purpose::Ship(NODE)).await?;
         let run = BackupRun {
             cluster: Cluster(cluster),

@@ -49,6 +49,7 @@ pub(super) async fn run(
             auth_key,
             plain_secrets,
             new_repository,
+            new_key,
         } => {
             let recipient = read_recipient(recipient, auth_key)?;
 
@@ -58,6 +59,7 @@ pub(super) async fn run(
                 buckets: bucket,
                 has_plain_secrets: plain_secrets,
                 is_repository_new: new_repository,
+                is_key_new: new_key,
             };
             let backup = display
                 .during(troupe_backup::create(
@@ -253,6 +255,9 @@ pub(crate) enum BackupCommand {
         /// Begin a repository although an earlier one in this place is gone, as on a second disk
         #[arg(long)]
         new_repository: bool,
+        /// Change the repository's key to --recipient; its older backups still need the old key
+        #[arg(long, requires = "recipient")]
+        new_key: bool,
     },
     /// Show the times that can be restored
     List {

@@ -2,8 +2,8 @@
 
 use crate::report::{or_dash, table};
 use troupe_backup::{
-    BackupSpan, BackupTime, CreatedBackup, Pruned, RestoreCounts, RestoreOptions, RestoreReport,
-    Verification,
+    BackupSpan, BackupTime, CreatedBackup, ObjectFault, Pruned, RestoreCounts, RestoreOptions,
+    RestoreReport, Verification,
 };
 use troupe_config::{Bytes, duration};
 
@@ -95,9 +95,10 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
         if found.faults.len() > FAULTS_SHOWN_MAX {
             text += &format!("These are the first of {} faults.\n", found.faults.len());
         }
-        text += "Move the damaged objects out of the repository. Then restart the node that ships the continuous backup, \
-                 or run `troupe backup create`: either uploads again what the cluster still holds. A backup that still \
-                 lacks an object then is lost in part. --since with a time after the last such backup accepts that.\n";
+        for advice in advice(&found.faults) {
+            text += advice;
+            text += "\n";
+        }
     }
 
     if let Some(newest) = found.newest_intact {
@@ -118,6 +119,54 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
         text += "Only checksums were compared. For encrypted backups, --identity also proves who wrote them.\n";
     }
     text
+}
+
+/// The next steps, the harmless ones first. Only a damaged object is to leave the repository.
+fn advice(faults: &[ObjectFault]) -> Vec<&'static str> {
+    let is_marker = |fault: &ObjectFault| fault.object == "repository";
+    let has = |kind| {
+        faults
+            .iter()
+            .any(|fault| fault.fault == kind && !is_marker(fault))
+    };
+
+    let mut advice = Vec::new();
+    if has(ObjectFault::NOT_AUTHENTIC) {
+        advice.push(
+            "Objects that are not authentic are undamaged: keep them. Most likely --identity \
+             lacks their key, or they are not encrypted. Its file can hold several keys. If the \
+             keys are right, somebody else has written to the repository.",
+        );
+    }
+    if has(ObjectFault::OTHER_FORMAT) {
+        advice.push(
+            "Objects of another format are undamaged: keep them, and use the version of `troupe` \
+             that wrote them.",
+        );
+    }
+    if faults.iter().any(is_marker) {
+        advice.push(
+            "No restore needs the object `repository`. The cluster that made these backups writes \
+             it again with its next one.",
+        );
+    }
+
+    if has(ObjectFault::DAMAGED) || has(ObjectFault::MISSING) {
+        advice.push(
+            "Check that the repository was copied whole, and take damaged or missing objects from \
+             another copy if you have one.",
+        );
+        if has(ObjectFault::DAMAGED) {
+            advice.push("Move those that stay damaged out of the repository, and keep them.");
+        }
+        advice.push(
+            "Then restart the node that ships the continuous backup, or run `troupe backup \
+             create`: either uploads again what the cluster still holds. A backup that still \
+             lacks an object then is lost in part. --since with a time after the last such backup \
+             accepts that.",
+        );
+    }
+    advice
 }
 
 pub(super) fn pruned(pruned: &Pruned, is_dry_run: bool) -> String {
@@ -240,4 +289,31 @@ fn ago(time: BackupTime) -> String {
 
 fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_damaged_object_of_a_backup_is_to_be_moved_out() {
+        for (object, fault, is_moved) in [
+            ("items/1", ObjectFault::DAMAGED, true),
+            ("items/1", ObjectFault::MISSING, false),
+            ("items/1", ObjectFault::NOT_AUTHENTIC, false),
+            ("items/1", ObjectFault::OTHER_FORMAT, false),
+            ("repository", ObjectFault::DAMAGED, false),
+        ] {
+            let advice = advice(&[ObjectFault {
+                object: object.to_owned(),
+                fault,
+                backups: 1,
+                from: None,
+                to: None,
+            }]);
+            let place = advice.iter().position(|step| step.starts_with("Move"));
+            assert!(!advice.is_empty(), "{object}, {fault}");
+            assert_eq!(place, is_moved.then_some(1), "{advice:?}");
+        }
+    }
 }

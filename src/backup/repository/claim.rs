@@ -1,0 +1,94 @@
+//! Who may add backups to a repository: one cluster, with one key.
+//!
+//! Otherwise the empty cluster that replaces a lost one would bury the backups that it is about to
+//! restore, and a slip in the settings would make backups that the key in the safe does not open.
+//!
+//! The object `repository` shows the cluster and the key. So does every manifest, so the loss of
+//! that one object gives the repository to nobody else.
+
+use super::names::Name;
+use super::object::{KeyUsed, ObjectOrigin};
+use super::{Repository, intact};
+use crate::error::BackupError;
+use futures_util::TryStreamExt;
+use troupe_base::ids::ClusterId;
+
+/// What a claim may do besides adding backups. By default, nothing.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ClaimRights {
+    /// Whether it may begin a repository where there is none.
+    pub(crate) may_begin: bool,
+    /// Whether its recipient may replace another one.
+    pub(crate) may_change_key: bool,
+}
+
+impl Repository {
+    /// Checks that `cluster` may add backups with this recipient. Writes the object `repository` if
+    /// that is lost, or if the key is new.
+    pub(crate) async fn claim(
+        &self,
+        cluster: ClusterId,
+        rights: ClaimRights,
+    ) -> Result<(), BackupError> {
+        self.location.prepare(rights.may_begin)?;
+        self.cluster.set(Some(cluster));
+
+        let marked = self.origin(Name::Repository).await;
+        let is_marked = marked.is_ok();
+        let origin = match marked {
+            Ok(origin) => Some(origin),
+            Err(BackupError::Missing(_)) => self.origin_of_backups().await?,
+            // Without backups beside it, the file may be somebody else's.
+            Err(damaged @ BackupError::Damaged(_)) => {
+                Some(self.origin_of_backups().await?.ok_or(damaged)?)
+            }
+            Err(error) => return Err(error),
+        };
+
+        let location = self.location.to_string();
+        let key = match origin {
+            Some(origin) if origin.cluster == cluster => origin.key,
+            Some(_) => return Err(BackupError::OtherCluster(location)),
+            None if rights.may_begin => KeyUsed::None,
+            None => return Err(BackupError::Vanished(location)),
+        };
+
+        if self.recipient.is_none() {
+            self.check_plain().await?;
+        } else if key == KeyUsed::Other && !rights.may_change_key {
+            return Err(BackupError::OtherKey(location));
+        }
+
+        let is_key_new = self.recipient.is_some() && key != KeyUsed::Own;
+        if !is_marked || is_key_new {
+            self.put(Name::Repository, &()).await?;
+        }
+        Ok(())
+    }
+
+    /// A forgotten option must not put plain items beside encrypted ones.
+    async fn check_plain(&self) -> Result<(), BackupError> {
+        if let Some(newest) = self.manifests().try_next().await?
+            && intact(self.contents(newest).await)?.is_some_and(|contents| contents.is_encrypted)
+        {
+            return Err(BackupError::WouldBePlain);
+        }
+        Ok(())
+    }
+
+    /// The origin of the newest manifest that is intact.
+    async fn origin_of_backups(&self) -> Result<Option<ObjectOrigin>, BackupError> {
+        let mut manifests = self.manifests();
+        while let Some(manifest) = manifests.try_next().await? {
+            if let Some(origin) = intact(self.origin(Name::Manifest(manifest)).await)? {
+                return Ok(Some(origin));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn origin(&self, name: Name) -> Result<ObjectOrigin, BackupError> {
+        let object = self.download(name).await?;
+        self.intact_body(name, &object).map(|(origin, _)| origin)
+    }
+}

@@ -1,0 +1,106 @@
+//! A repository stays with its cluster, its key and its user.
+
+use super::repository::filled;
+use super::world::{IDENTITY, World, private_keys, recipient};
+use crate::{BackupError, Recipient, Repository, RepositoryLocation};
+use age::secrecy::ExposeSecret;
+use std::fs;
+use tempfile::TempDir;
+
+fn location(folder: &TempDir) -> RepositoryLocation {
+    RepositoryLocation::Folder(folder.path().to_owned())
+}
+
+/// Takes a backup as a new process does.
+async fn create(
+    world: &mut World,
+    folder: &TempDir,
+    to: Option<Recipient>,
+) -> Result<(), BackupError> {
+    world.repository = Repository::open_or_create(&location(folder), to)?;
+    world.create().await.map(drop)
+}
+
+fn new_recipient() -> Recipient {
+    let identity = age::pq::Identity::generate();
+    let auth_keys = private_keys(identity.to_string().expose_secret()).auth_keys();
+    Recipient::new(&identity.to_public().to_string(), &auth_keys[0]).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_key_of_a_repository_changes_only_when_that_is_asked_for() {
+    let mut world = filled(1);
+    let folder = TempDir::new().unwrap();
+    let old = Some(recipient());
+    let new = Some(new_recipient());
+    create(&mut world, &folder, None).await.unwrap();
+    create(&mut world, &folder, old.clone()).await.unwrap();
+
+    let refused = create(&mut world, &folder, new.clone()).await;
+    assert!(matches!(refused, Err(BackupError::OtherKey(_))));
+    assert!(matches!(world.ship(1).await, Err(BackupError::OtherKey(_))));
+
+    world.options.is_key_new = true;
+    create(&mut world, &folder, new.clone()).await.unwrap();
+    world.options.is_key_new = false;
+    create(&mut world, &folder, new).await.unwrap();
+    let refused = create(&mut world, &folder, old).await;
+    assert!(matches!(refused, Err(BackupError::OtherKey(_))));
+}
+
+/// The cluster that replaced a lost one once claimed the folder, and no old backup was authentic.
+#[tokio::test(start_paused = true)]
+async fn only_the_cluster_and_key_of_the_backups_replace_a_lost_object_repository() {
+    for is_moved_out in [true, false] {
+        let mut replacement = World::new(2);
+        replacement.options.is_repository_new = true;
+        let mut world = filled(1);
+        let folder = TempDir::new().unwrap();
+        create(&mut world, &folder, Some(recipient()))
+            .await
+            .unwrap();
+        let marker = folder.path().join("repository");
+        let intact = fs::read(&marker).unwrap();
+        if is_moved_out {
+            fs::remove_file(&marker).unwrap();
+        } else {
+            fs::write(&marker, "damaged").unwrap();
+        }
+
+        let refused = create(&mut replacement, &folder, Some(recipient())).await;
+        assert!(matches!(refused, Err(BackupError::OtherCluster(_))));
+        let refused = create(&mut world, &folder, Some(new_recipient())).await;
+        assert!(matches!(refused, Err(BackupError::OtherKey(_))));
+
+        let keys = Some(private_keys(IDENTITY));
+        world.repository = Repository::open(&location(&folder), keys).await.unwrap();
+        assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+
+        create(&mut world, &folder, Some(recipient()))
+            .await
+            .unwrap();
+        assert_eq!(fs::read(&marker).unwrap(), intact);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_of_another_program_that_is_called_repository_is_not_replaced() {
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("repository");
+    fs::write(&file, "notes").unwrap();
+
+    assert!(create(&mut filled(1), &folder, None).await.is_err());
+    assert_eq!(fs::read(file).unwrap(), b"notes");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs root"]
+async fn root_begins_no_repository_in_the_empty_folder_of_another_user() {
+    const OWNER: u32 = 23456;
+    let folder = TempDir::new().unwrap();
+    std::os::unix::fs::chown(&folder, Some(OWNER), None).unwrap();
+
+    let refused = create(&mut filled(1), &folder, None).await;
+    assert!(matches!(refused, Err(BackupError::OtherOwner(OWNER))));
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
+}
