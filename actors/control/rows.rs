@@ -22,6 +22,7 @@ use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::ClusterId;
+use troupe_store::DAMAGE_ADVICE;
 
 /// A row's key and value.
 pub type Row = (Vec<u8>, Vec<u8>);
@@ -33,10 +34,7 @@ pub enum RowError {
     #[error("row {key_hex} of the control plane was written by a newer version of Troupe")]
     Newer { key_hex: String },
     /// The row does not match the format above.
-    #[error(
-        "row {key_hex} of the control plane is corrupt: restore a snapshot of `metadata_dir`; in a cluster, empty it but for \
-         `node_key`, and the node gets everything from the others"
-    )]
+    #[error("row {key_hex} of the control plane is corrupt: {DAMAGE_ADVICE}")]
     Corrupt { key_hex: String },
 }
 

@@ -19,7 +19,7 @@ pub fn write(home: &Path) -> io::Result<()> {
         let mut unvisited = vec![PathBuf::new()];
         while let Some(name) = unvisited.pop() {
             let path = folder.join(&name);
-            if !path.is_dir() {
+            if !path.metadata()?.is_dir() {
                 lines += &format!("{}  {}\n", checksum(&path)?, name.display());
             } else if name != Path::new(STORE) {
                 for entry in fs::read_dir(path)? {
@@ -33,12 +33,19 @@ pub fn write(home: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Call it before the store is opened. The error has the file of checksums that does not hold.
+/// Call it before the store is opened.
+///
+/// # Errors
+/// The file of checksums, and what failed. Only the kind `InvalidData` means a damaged snapshot.
 pub fn check_and_remove(home: &Path) -> Result<(), (PathBuf, io::Error)> {
-    let folders: Vec<PathBuf> = [home.to_owned(), home.join(STORE)]
-        .into_iter()
-        .filter(|folder| folder.join(FILE).exists())
-        .collect();
+    let mut folders = Vec::new();
+    for folder in [home.to_owned(), home.join(STORE)] {
+        let file = folder.join(FILE);
+        if fs::exists(&file).map_err(|error| (file, error))? {
+            folders.push(folder);
+        }
+    }
+
     let remove = |folder: &Path| {
         fs::remove_file(folder.join(FILE)).and_then(|()| whole_file::sync_dir(folder))
     };
@@ -52,17 +59,19 @@ pub fn check_and_remove(home: &Path) -> Result<(), (PathBuf, io::Error)> {
 
 fn check(folder: &Path) -> io::Result<()> {
     log::info!("checking the snapshot in {}", folder.display());
+    let damaged = |fault: String| io::Error::new(io::ErrorKind::InvalidData, fault);
     for line in fs::read_to_string(folder.join(FILE))?
         .trim_end_matches('\n')
         .split('\n')
     {
         let (expected, name) = line
             .split_once("  ")
-            .ok_or_else(|| io::Error::other("a line is no checksum"))?;
+            .ok_or_else(|| damaged("a line is no checksum".to_owned()))?;
         match checksum(&folder.join(name)) {
             Ok(found) if found == expected => {}
-            Ok(_) => return Err(io::Error::other(format!("{name} has changed"))),
-            Err(error) => return Err(io::Error::other(format!("{name}: {error}"))),
+            Ok(_) => return Err(damaged(format!("{name} has changed"))),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
+            Err(error) => return Err(damaged(format!("{name}: {error}"))),
         }
     }
     Ok(())

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use troupe_base::ids::PartitionHash;
 use troupe_base::limits::DISK_READ_TIMEOUT_S;
 
-/// What an operator does about a store that is too damaged to open.
-pub(crate) const DAMAGE_ADVICE: &str = "restore a snapshot of `metadata_dir`; in a cluster, empty it but for `node_key`, \
-     and the node gets everything from the others";
+/// What an operator does about a store that is too damaged to open. It deletes nothing, because the
+/// folder may hold the node's snapshots, or the only copy of its data.
+pub const DAMAGE_ADVICE: &str = "restore a snapshot of `metadata_dir`. If other nodes have copies \
+    of the data, you can instead move everything except `node_key` out of that folder, and keep it \
+    until the node has fetched the data from them";
 
 /// A read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -37,7 +37,7 @@ pub mod tree;
 mod write_set;
 
 pub use epoch::Epoch;
-pub use error::{CommitError, Failure, FailureCause, StoreError};
+pub use error::{CommitError, DAMAGE_ADVICE, Failure, FailureCause, StoreError};
 pub use keys::buckets::TAG_BYTES as BUCKET_TAG_BYTES;
 pub use keys::items::ItemRow;
 

@@ -422,7 +422,7 @@ async fn skip_dead_nodes(
         .iter()
         .for_each(|node| text += &format!("    {node}\n"));
     text += &match skipped.sync_updated.is_empty() {
-        true => "The version still waits for them where it needs their data. To give that data up: --allow-missing-data"
+        true => "The version still waits for them where it needs their data: start them. Only if they are lost for good, give that data up with --allow-missing-data"
             .to_owned(),
         false => "What only they held is lost: writes that were acknowledged while other replicas were down may be \
                   among it. Running nodes keep their shards until a running node has taken them over: if all new replicas \

@@ -63,11 +63,12 @@ fn read_with_mode(path: &Path) -> io::Result<(String, u32)> {
     Ok((text, mode))
 }
 
+/// A file that cannot be examined is not passed over: reading it reports why.
 fn find_default_file() -> Result<PathBuf, ConfigError> {
     DEFAULT_FILES
         .iter()
         .map(PathBuf::from)
-        .find(|file| file.exists())
+        .find(|file| file.try_exists().unwrap_or(true))
         .ok_or_else(|| ConfigError::Missing {
             searched: PathBuf::from(DEFAULT_FILES[0]),
         })

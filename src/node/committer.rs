@@ -4,6 +4,7 @@ use super::{NodeError, known_peers, vital};
 use actix::{Addr, Arbiter};
 use rand::Rng;
 use rustix::process::{Resource, getrlimit};
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -16,6 +17,7 @@ use troupe_integrity::checksums;
 use troupe_store::committer::CommitterHandle;
 use troupe_store::committer::actor::{CommitterActor, Drain, OnBroken};
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
+use troupe_store::lmdb::OpenError;
 use troupe_store::{CommitError, Epoch};
 
 /// The open store, and the threads that write to it.
@@ -50,8 +52,10 @@ impl Committer {
             may_resume_epoch: is_alone,
         };
 
-        checksums::check_and_remove(home)
-            .map_err(|(path, source)| NodeError::Snapshot { path, source })?;
+        checksums::check_and_remove(home).map_err(|(path, source)| match source.kind() {
+            ErrorKind::InvalidData => NodeError::Snapshot { path, source },
+            _ => OpenError::io(home, source).into(),
+        })?;
         let store = Arc::new(NodeStore::open_in(home, &options)?);
 
         let arbiter = vital::arbiter(beats, "committer")?;

@@ -79,9 +79,11 @@ pub enum NodeError {
     Thread(io::Error),
     /// An older process with this node's key runs.
     #[error(
-        "{duplicate}. Two processes must never run as one node, so this one, the later, stops. If {} is a copy: empty \
-         it and start again, so that the node gets a new identity and its data from the others; or turn it into a \
-         separate cluster with `troupe meta new-cluster`. If this one is the original: stop the copy at {} first", path.display(), duplicate.older
+        "{duplicate}. Two processes must never run as one node, so this one, the later, stops. If \
+         this one is the original: stop the copy at {} first. If {} is a copy: leave it stopped, \
+         or turn it into a separate cluster with `troupe meta new-cluster`; or move everything out \
+         of it and start again, so that the node gets a new identity and its data from the others",
+        duplicate.older, path.display()
     )]
     Duplicate {
         duplicate: Duplicate,

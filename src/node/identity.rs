@@ -41,8 +41,9 @@ pub enum IdentityError {
     Missing(PathBuf),
     #[error("the node's key {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("{} is damaged, or does not hold a node's key: restore it from a snapshot. In a cluster you can instead empty \
-         its folder, start the node, and give it its old role with `troupe layout replace`", path.display())]
+    #[error("{} is damaged, or does not hold a node's key: restore it from a snapshot. If other \
+         nodes have copies of the data, you can instead move everything out of its folder, \
+         start the node, and give it its old role with `troupe layout replace`", path.display())]
     Malformed { path: PathBuf },
     #[error("the node's key {} can be read by others (mode {mode:04o}): run chmod 600 on it", path.display())]
     Open { path: PathBuf, mode: u32 },

@@ -102,11 +102,13 @@ impl NewClusterPlan {
 
 /// Refuses to start a node whose `meta new-cluster` was interrupted.
 pub(super) fn check_finished(dir: &Path) -> Result<(), NodeError> {
-    let is_left = dir.join(NEW_KEY_FILE).exists();
-    if is_left {
-        Err(NodeError::NewClusterUnfinished(dir.to_owned()))
-    } else {
-        Ok(())
+    match dir.join(NEW_KEY_FILE).try_exists() {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(NodeError::NewClusterUnfinished(dir.to_owned())),
+        Err(source) => Err(NodeError::MetadataDir {
+            path: dir.to_owned(),
+            source,
+        }),
     }
 }
 

@@ -25,9 +25,12 @@ pub(super) fn mark(dir: &Path) -> NodeError {
 
 /// Refuses to start a node that has the file.
 pub(super) fn check(dir: &Path) -> Result<(), NodeError> {
-    if dir.join(FILE).exists() {
-        Err(NodeError::Reverted(dir.to_owned()))
-    } else {
-        Ok(())
+    match dir.join(FILE).try_exists() {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(NodeError::Reverted(dir.to_owned())),
+        Err(source) => Err(NodeError::MetadataDir {
+            path: dir.to_owned(),
+            source,
+        }),
     }
 }

@@ -1,6 +1,7 @@
 //! A store that is missing in whole or in part: the node refuses to start, and names the next step.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use troupe_harness::{Cli, Config, Home, Node};
 
 /// Starts a node that must fail, and returns the last line of its log.
@@ -29,7 +30,7 @@ fn a_store_that_is_gone_is_neither_made_anew_nor_mapped() {
             .unwrap();
         let said = refusal(&home);
         assert!(
-            said.contains("store/db: `data.mdb`") && said.contains("Restore it"),
+            said.contains("store/db: `data.mdb`") && said.contains("restore a snapshot"),
             "{said}"
         );
         assert_eq!(fs::metadata(&data).unwrap().len(), bytes);
@@ -43,11 +44,45 @@ fn a_store_that_is_gone_is_neither_made_anew_nor_mapped() {
     let said = refusal(&home);
     assert!(said.contains("the folder is missing"), "{said}");
     assert!(
-        said.ends_with(&format!("remove {}", home.path().join("node").display())),
+        said.ends_with(&format!(
+            "move everything out of {}",
+            home.path().join("node").display()
+        )),
         "{said}"
     );
     fs::remove_dir_all(&store).unwrap();
     fs::rename(&aside, &store).unwrap();
+
+    let node = Node::dev_in(home, &[]);
+    assert!(node.client().read("pk", "sk").holds(&[Some("value")]));
+}
+
+/// Regression: after root had copied the store, the node called it missing, and offered to give it up.
+#[test]
+fn a_store_that_the_node_may_not_read_is_neither_lost_nor_damaged() {
+    let node = Node::dev();
+    node.client().put("pk", "sk", None, "value").expect(204);
+    let snapshot = node.cli.run(&["meta", "snapshot", "-q"]);
+    let home = node.stop();
+    let store = home.path().join("node/store");
+    let check_denied = |name: &str| {
+        let path = store.join(name);
+        let before = path.metadata().unwrap().permissions();
+        fs::set_permissions(&path, Permissions::from_mode(0o000)).unwrap();
+        let said = refusal(&home);
+        fs::set_permissions(&path, before).unwrap();
+        assert!(said.ends_with("with `chown -R`"), "{name}: {said}");
+    };
+
+    for name in ["", "db", "db/data.mdb", "db/lock.mdb"] {
+        check_denied(name);
+    }
+
+    fs::remove_dir_all(&store).unwrap();
+    fs::rename(format!("{}/store", snapshot.trim()), &store).unwrap();
+    for name in ["SHA256SUMS", "db/data.mdb"] {
+        check_denied(name);
+    }
 
     let node = Node::dev_in(home, &[]);
     assert!(node.client().read("pk", "sk").holds(&[Some("value")]));

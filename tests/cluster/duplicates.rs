@@ -56,7 +56,7 @@ fn a_copy_that_starts_beside_its_original_exits_and_both_addresses_are_reported(
     assert_eq!(ended.code, 1, "{said}");
     let last = said.lines().last().expect("it says why");
     check_named(last, both, "the copy");
-    assert!(last.contains("empty it"), "{last}");
+    assert!(last.contains("leave it stopped"), "{last}");
 
     for at in 0..3 {
         wait_until(&format!("`status` of node {at} names both"), || {

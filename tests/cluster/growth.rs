@@ -162,7 +162,7 @@ fn a_node_that_was_started_alone_says_what_to_do_when_it_meets_a_cluster() {
     let (is_connected, said) = command(&["node", "connect", &rpc]);
     assert!(!is_connected, "{said}");
     let advises = |said: &str| {
-        said.contains("different clusters") && said.contains("empty its `metadata_dir`")
+        said.contains("different clusters") && said.contains("out of its `metadata_dir`")
     };
     assert!(advises(&said), "{said}");
     // The command may get its answer first.

@@ -43,7 +43,7 @@ fn a_clone_that_is_restarted_beside_its_original_exits_each_time() {
     let (home, config) = image(&cluster, &load);
     for _ in 0..3 {
         let error = home.configure(&config).fail(&["server"]).err;
-        assert!(error.contains("empty it"), "{error}");
+        assert!(error.contains("leave it stopped"), "{error}");
     }
     cluster.kill(1);
     writers::check(&cluster, &[0, 2], load);

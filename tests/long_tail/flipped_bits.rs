@@ -84,7 +84,7 @@ fn a_flipped_bit_in_a_permission_opens_no_other_prefix_and_the_advice_restores_t
     let home = cluster.home(2).path();
     flip(home, "data.mdb", b"tenant-2");
     let error = cluster.members[2].cli.fail(&["server"]).err;
-    assert!(error.contains("empty it but for `node_key`"), "{error}");
+    assert!(error.contains("everything except `node_key`"), "{error}");
 
     fs::rename(home.join("meta"), home.join("damaged")).unwrap();
     fs::create_dir(home.join("meta")).unwrap();

@@ -47,7 +47,7 @@ pub enum FileLoss {
 }
 
 /// Refuses a store's folder from which data is missing. An absent store counts as new unless
-/// `was_made` is set. The error names `home` as the folder to remove in order to start empty.
+/// `was_made` is set. The error names `home` as the folder to clear in order to start empty.
 pub(crate) fn check(home: &Path, dir: &Path, was_made: bool) -> Result<(), OpenError> {
     match find(dir, was_made).map_err(|source| OpenError::io(dir, source))? {
         None => Ok(()),
@@ -76,7 +76,7 @@ fn is_unfinished(dir: &Path, bytes: u64) -> io::Result<bool> {
 }
 
 fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
-    if !dir.is_dir() {
+    if !fs::exists(dir)? {
         return Ok(was_made.then_some(FileLoss::Folder));
     }
     let file = match File::open(dir.join("data.mdb")) {

@@ -30,14 +30,15 @@ pub enum OpenError {
     OlderFormat { dir: PathBuf, found: FormatVersion },
     /// Stored data is missing. No empty store was created in its place.
     #[error(
-        "{}: {loss}. Restore it from a backup; to give up everything that is stored here, the \
-         buckets and access keys included, remove {}",
+        "{}: {loss}. Check that its disk is mounted, and that it was copied whole. If it is lost, \
+         {DAMAGE_ADVICE}. To begin anew, without the items, buckets and access keys that were \
+         stored here, move everything out of {}",
         dir.display(), home.display(),
     )]
     Lost {
         dir: PathBuf,
         loss: FileLoss,
-        /// The folder to remove in order to start empty.
+        /// The folder to clear in order to start empty.
         home: PathBuf,
     },
     /// Its rows cannot be read.
@@ -49,6 +50,13 @@ pub enum OpenError {
     /// The tree has lost a whole keyspace.
     #[error("{}: `data.mdb` has lost its keyspace `{name}`: {DAMAGE_ADVICE}", dir.display())]
     KeyspaceLost { dir: PathBuf, name: &'static str },
+    /// The node's user may not use the folder, or a file in it.
+    #[error(
+        "{}: permission denied. If another user, such as root, has copied files there, give \
+         `metadata_dir` back to the node's user with `chown -R`",
+        dir.display()
+    )]
+    Denied { dir: PathBuf },
     /// An operation on a file in the folder failed.
     #[error("{}: {source}", dir.display())]
     Io { dir: PathBuf, source: io::Error },
@@ -102,17 +110,22 @@ impl From<heed::Error> for OpenAbort {
 }
 
 impl OpenError {
-    pub(crate) fn io(dir: &Path, source: io::Error) -> OpenError {
-        OpenError::Io {
-            dir: dir.to_path_buf(),
-            source,
+    /// Classifies a failed operation on a file in `dir`.
+    pub fn io(dir: &Path, source: io::Error) -> OpenError {
+        let dir = dir.to_path_buf();
+        match source.kind() {
+            io::ErrorKind::PermissionDenied => OpenError::Denied { dir },
+            _ => OpenError::Io { dir, source },
         }
     }
 
     pub(super) fn lmdb(dir: &Path, source: heed::Error) -> OpenError {
-        OpenError::Lmdb {
-            dir: dir.to_path_buf(),
-            source,
+        match source {
+            heed::Error::Io(source) => OpenError::io(dir, source),
+            source => OpenError::Lmdb {
+                dir: dir.to_path_buf(),
+                source,
+            },
         }
     }
 }

@@ -66,8 +66,9 @@ pub enum Goodbye {
     #[error("the nodes have different values of `rpc_secret`")]
     WrongSecret,
     #[error(
-        "the nodes belong to different clusters: to have one of the two join the other's, stop it, empty its `metadata_dir` (what only \
-         it holds is lost) and start it"
+        "the nodes belong to different clusters: check the address. If one of the two is to join \
+         the other's cluster without its own data, stop it, move everything out of its \
+         `metadata_dir`, and start it"
     )]
     OtherCluster,
     /// One of the programs is too old or too new.

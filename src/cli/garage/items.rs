@@ -12,7 +12,7 @@ use k2v_copy::{Copier, CopyError, Difference, Location, Options, Progress, retry
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tokio::time::Instant;
 use troupe_admin::model::ListBucketsResponseItem;
 use troupe_base::clock::wall_now;
@@ -164,7 +164,7 @@ impl<'a> ItemsImport<'a> {
     pub(super) fn late_deletions(&self, plan: &ItemsReport) -> Option<u64> {
         let has_switched = |name: &str| {
             self.folder(name)
-                .is_some_and(|folder| folder.join(SWITCHED).exists())
+                .is_some_and(|folder| may_exist(&folder.join(SWITCHED)))
         };
         let switched = plan.buckets.iter().filter(|(name, _)| has_switched(name));
         switched
@@ -241,7 +241,7 @@ impl<'a> ItemsImport<'a> {
         let recorded = aliases
             .iter()
             .chain([id])
-            .find(|name| self.folder(name).is_some_and(|folder| folder.exists()));
+            .find(|name| self.folder(name).is_some_and(|folder| may_exist(&folder)));
         recorded.or(aliases.first()).unwrap_or(id)
     }
 
@@ -369,4 +369,9 @@ impl fmt::Display for ItemsReport {
             write!(f, "\n{name}: no valid key of Garage may read its items: run `garage bucket allow --read {name} --key KEY`")
         })
     }
+}
+
+/// Records that cannot be examined must not pass for absent, because they hold back deletions.
+fn may_exist(path: &Path) -> bool {
+    path.try_exists().unwrap_or(true)
 }

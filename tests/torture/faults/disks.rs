@@ -205,7 +205,9 @@ pub(super) fn flip_bits(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Resul
     let begun = Instant::now();
     match arena.start_node(at) {
         // A node that cannot start names the next step, and the operator takes it.
-        Err(error) if error.contains("empty it but for") => {
+        Err(error)
+            if error.contains("instead move everything") && !error.contains("If it is lost") =>
+        {
             arena.say("it does not start on what the disk damaged, and gets an empty one");
             arena.lost_data = true;
             remove_contents(&arena.meta(at), &["node_key"]).map_err(problem)?;

@@ -73,9 +73,12 @@ fn a_node_whose_whole_store_is_gone_is_refused_until_its_folder_is_removed() {
     let home = stopped_node();
     fs::remove_dir_all(home.path().join("store")).unwrap();
     let message = refusal(home.path(), FileLoss::Folder);
-    assert!(message.contains("Restore it from a backup"), "{message}");
     assert!(
-        message.ends_with(&format!("remove {}", home.path().display())),
+        message.contains("missing. Check that its disk is mounted"),
+        "{message}"
+    );
+    assert!(
+        message.ends_with(&format!("move everything out of {}", home.path().display())),
         "{message}"
     );
     fs::remove_dir_all(home.path()).unwrap();
