@@ -421,7 +421,7 @@ pub enum ControlError {
         why_undecided(.missing)
     )]
     Undecided {
-        /// The nodes that did not answer. Empty if other commands have kept interrupting it.
+        /// The nodes that did not answer. Empty if other commands have delayed it.
         missing: Vec<NodeId>,
     },
     /// The change is made, but too few nodes confirmed that they hold it.
@@ -456,22 +456,29 @@ pub enum ControlError {
     Stopped,
 }
 
+/// A node queues its own commands, but the proposals of several nodes undo each other's flushes.
+const CONTENTION_ADVICE: &str = "Send concurrent changes through one node, where they take turns";
+
 fn why_no_majority(needed: &str, missing: &[NodeId]) -> String {
     if missing.is_empty() {
         return format!(
             "the command did not get its turn within {CONTROL_CONFIRM_S} s, because of other \
-             changes or a slow disk. Try again"
+             changes or a slow disk. {CONTENTION_ADVICE}, and try again"
         );
     }
     format!(
-        "it takes {needed}, and these did not answer within {CONTROL_CONFIRM_S} s: {}",
+        "it takes {needed}, and these did not answer within {CONTROL_CONFIRM_S} s: {}. \
+         `troupe status` says what to do",
         list(missing)
     )
 }
 
 fn why_undecided(missing: &[NodeId]) -> String {
     if missing.is_empty() {
-        return format!("other changes have interrupted it for {CONTROL_CONFIRM_S} s");
+        return format!(
+            "other changes or a slow disk have delayed it for {CONTROL_CONFIRM_S} s. \
+             {CONTENTION_ADVICE}"
+        );
     }
     format!(
         "these did not answer within {CONTROL_CONFIRM_S} s: {}. The nodes decide it as soon as a \

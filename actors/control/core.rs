@@ -342,6 +342,7 @@ impl ControlCore {
                     &self.durable,
                     &mut self.clock,
                     self.status.has_joined(),
+                    self.uptime_ms,
                 ),
             };
             self.carry_out(actions);

@@ -23,6 +23,10 @@ use troupe_store::committer::PersistError;
 
 const A_MAJORITY: &str = "a majority of the nodes that hold shards";
 
+/// How long a linked node must have left a proposal unanswered before an error names it. A command
+/// that has spent most of its time in the queue says nothing about the nodes that it then asked.
+const SILENCE_MS_MIN: u64 = CONTROL_CONFIRM_S * 1000 / 2;
+
 /// One node's queue of commands, and its proposal for the next decree.
 #[derive(Debug)]
 pub(super) struct Proposals {
@@ -32,6 +36,8 @@ pub(super) struct Proposals {
     /// Commands that are not proposed yet.
     commands: VecDeque<PendingCommand>,
     proposal: Option<Proposal>,
+    /// The node's uptime when a command last left the queue.
+    turn_began_ms: u64,
     /// The number for which the acceptor holds a decree that is not known to be chosen, and the
     /// uptime since then.
     open_since: Option<(u64, u64)>,
@@ -86,6 +92,7 @@ impl Proposals {
             signing_key: None,
             commands,
             proposal: None,
+            turn_began_ms: 0,
             open_since: None,
         }
     }
@@ -142,10 +149,13 @@ impl Proposals {
         durable: &DurableState,
         clock: &mut HybridClock,
         has_joined: bool,
+        uptime_ms: u64,
     ) -> Vec<Action> {
         let Some(pending) = self.commands.pop_front() else {
             return Vec::new();
         };
+        self.turn_began_ms = uptime_ms;
+
         let voters = durable.state().voters();
         if voters.is_empty() {
             return self.begin_before_first_layout(durable, clock, has_joined, pending);
@@ -368,7 +378,9 @@ impl Proposals {
         }
 
         // The command has timed out. If its decree was proposed, it may still be chosen.
-        let is_silent = |node: &NodeId| !proposer.has_met_rival() || !peers.reaches(*node);
+        let turn_ms = uptime_ms.saturating_sub(self.turn_began_ms);
+        let had_time_to_answer = turn_ms >= SILENCE_MS_MIN && !proposer.has_met_rival();
+        let is_silent = |node: &NodeId| had_time_to_answer || !peers.reaches(*node);
         let missing = proposer.waits_for().into_iter().filter(is_silent).collect();
         let error = match (proposer.has_proposed(), *number) {
             (true, _) => ControlError::Undecided { missing },

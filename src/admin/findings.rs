@@ -23,6 +23,11 @@ use troupe_garage::IMPORT_KEY_NAME;
 use troupe_gateway::metrics::Exposition;
 use troupe_transport::{DiskState, Goodbye};
 
+/// The last resort while half of the storage nodes or more are down.
+pub const LOST_MAJORITY_ADVICE: &str = "No node can be replaced without a majority of the storage \
+    nodes. Only if that majority is lost for good, stop a remaining node, and run \
+    `troupe meta new-cluster` there";
+
 /// The clock skew from which it is reported. Dots and timestamps from a node whose clock is ahead
 /// win over later writes of other nodes.
 const CLOCKS_APART_MS: u64 = 60_000;
@@ -217,9 +222,9 @@ fn of_refusal(addr: &str, why: &Goodbye) -> Option<Finding> {
             "the node at {addr} has another `rpc_secret`: give both the same one, and start them again"
         )),
         Goodbye::OtherCluster => FindingKind::OtherCluster.found(format!(
-            "the node at {addr} belongs to another cluster: to move one of the two nodes to the other's cluster, stop it, \
-             empty its `metadata_dir` (data that only it holds is lost) and start it; otherwise remove the address from \
-             `bootstrap_peers`"
+            "the node at {addr} belongs to another cluster: correct the address, or remove it from `bootstrap_peers`. If \
+             one of the two nodes is to join the other's cluster without its own data, stop it, move everything out of its \
+             `metadata_dir`, and start it"
         )),
         Goodbye::OtherVersion(mismatch) => {
             FindingKind::OtherVersion.found(format!("there is no link to the peer at {addr}: {mismatch}"))
@@ -237,8 +242,8 @@ fn of_disk(disk: DiskState, node: &str) -> Option<Finding> {
              node less capacity with `troupe layout assign`"
         ))),
         DiskState::Stuck => Some(FindingKind::DiskStuck.found(format!(
-            "the disk of {node} has completed no write for seconds: check the machine's kernel log, and replace the disk \
-             or start the machine again"
+            "the disk of {node} has completed no write for seconds: check the machine's kernel log, and start the \
+             machine again. If the log shows that the disk is failing, replace it"
         ))),
     }
 }
@@ -289,17 +294,32 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
         }
     }
 
+    let is_running = |id: &&NodeId| {
+        **id == admin.identity.node
+            || peers
+                .get(*id)
+                .is_some_and(|peer| peer.state != PeerLiveness::Down)
+    };
+    let has_majority =
+        snapshot.voters.iter().filter(is_running).count() > snapshot.voters.len() / 2;
     let with_role = snapshot
         .layout
         .version()
         .roles
         .keys()
         .filter(|id| **id != admin.identity.node);
-    findings.extend(with_role.filter_map(|id| of_absence(snapshot, *id, peers.get(id))));
+    findings
+        .extend(with_role.filter_map(|id| of_absence(snapshot, *id, peers.get(id), has_majority)));
     findings
 }
 
-fn of_absence(snapshot: &ControlSnapshot, id: NodeId, peer: Option<&PeerInfo>) -> Option<Finding> {
+/// Unless the cluster `has_majority`, it refuses every change of the layout, so none is advised.
+fn of_absence(
+    snapshot: &ControlSnapshot,
+    id: NodeId,
+    peer: Option<&PeerInfo>,
+    has_majority: bool,
+) -> Option<Finding> {
     let state = peer.map_or(PeerLiveness::Down, |peer| peer.state);
     if state.is_up() {
         return None;
@@ -316,9 +336,14 @@ fn of_absence(snapshot: &ControlSnapshot, id: NodeId, peer: Option<&PeerInfo>) -
         );
         (FindingKind::LinkBroken, text)
     } else {
+        let last_resort = if has_majority {
+            format!("If it is lost for good, replace it with `troupe layout replace {id} NEW`")
+        } else {
+            LOST_MAJORITY_ADVICE.to_owned()
+        };
         let text = format!(
-            "{node} has a role and is down, or cut off from every node that this one reaches: repair the network, start \
-             it, or replace it with `troupe layout replace {id} NEW`"
+            "{node} has a role and is down, or cut off from every node that this one reaches: \
+             repair the network, or start it. {last_resort}"
         );
         (FindingKind::NodeAway, text)
     };
@@ -328,7 +353,7 @@ fn of_absence(snapshot: &ControlSnapshot, id: NodeId, peer: Option<&PeerInfo>) -
         .layout
         .withdrawal(newest)
         .is_some_and(|(_, back)| !back.roles.contains_key(&id));
-    if was_just_added {
+    if was_just_added && has_majority {
         text += &format!(", or undo the change with `troupe layout withdraw --version {newest}`");
     }
     Some(kind.found(text).about(id))

@@ -2,6 +2,7 @@ use super::client::ClientError;
 use super::remote::RemoteError;
 use crate::provision::ProvisionError;
 use std::path::PathBuf;
+use troupe_admin::findings::LOST_MAJORITY_ADVICE;
 use troupe_backup::BackupError;
 use troupe_config::{ConfigError, SecretFileError};
 use troupe_control::NameError;
@@ -102,6 +103,10 @@ pub(super) enum CliError {
     NotConnected { peer: PeerAddr, reason: String },
     #[error("node {node}: {reason}")]
     NodeRefused { node: String, reason: String },
+    #[error(
+        "node {node} has not finished the repair, which was paused, cancelled or has failed: {details}"
+    )]
+    RepairUnfinished { node: String, details: String },
     #[error("say what to {0}: --read, --write or --owner")]
     NoPermission(&'static str),
     #[error("key {key} has permissions on {count} buckets: name one with --bucket")]
@@ -210,6 +215,11 @@ pub(super) enum ReplaceError {
         "other changes of the layout are staged: review them with `troupe layout show`, and apply or revert them first"
     )]
     OthersStaged,
+    #[error(
+        "this node reaches only {up} of {all} storage nodes: start the others, or repair the \
+         network. {LOST_MAJORITY_ADVICE}"
+    )]
+    NoMajority { up: usize, all: usize },
     #[error(
         "node {old} is down, and {shards} shards have too few other replicas to know everything that it acknowledged. \
          Start it: then it hands over its data. If its disk is lost, proceed without the data that only it held:\n\n    \

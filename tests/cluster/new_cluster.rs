@@ -83,6 +83,26 @@ fn one_surviving_copy_becomes_a_new_cluster_and_grows_again() {
     cluster.client(2).put("newer", "sk", None, "x").expect(204);
 }
 
+/// Regression: the alarm advised a replacement, which needs a majority.
+#[test]
+fn with_one_of_two_nodes_dead_the_alarm_and_a_replacement_name_the_way_out() {
+    let mut cluster = Cluster::start(2);
+    let spare = cluster.add_node();
+    cluster.wait_until_all_are_linked();
+    cluster.kill(1);
+
+    let alarms = || cluster.try_command(0, &["alarms"]).printed();
+    wait_for_text("troupe meta new-cluster", alarms);
+    assert!(!alarms().contains("layout replace"));
+
+    let [dead, new] = [1, spare].map(|at| cluster.members[at].id.as_str());
+    let refused = cluster.try_command(0, &["layout", "replace", dead, new, "--yes"]);
+    assert!(
+        refused.err.contains("troupe meta new-cluster"),
+        "{refused:?}"
+    );
+}
+
 #[test]
 fn a_snapshot_becomes_a_copy_to_try_things_on_beside_the_original() {
     let mut cluster = Cluster::start(3);

@@ -86,6 +86,23 @@ impl ClusterState {
         self.node(id).is_some_and(|node| node.is_up)
     }
 
+    /// The storage nodes of the oldest live version vote on every change.
+    fn check_majority(&self, map: &GetShardMapResponse) -> Result<(), ReplaceError> {
+        let groups = map
+            .versions
+            .iter()
+            .take(1)
+            .flat_map(|version| &version.replicas);
+        let voters: BTreeSet<_> = groups.flat_map(|group| &group.nodes).collect();
+        let up = voters.iter().filter(|id| self.is_up(id)).count();
+        let all = voters.len();
+        if up > all / 2 {
+            Ok(())
+        } else {
+            Err(ReplaceError::NoMajority { up, all })
+        }
+    }
+
     /// Nodes that are down and no longer have a role. They are not expected to return.
     fn gone(&self) -> BTreeSet<String> {
         let nodes = self
@@ -261,7 +278,7 @@ impl Replacement {
     }
 
     /// Refuses a change that would wait forever for a dead node, because too few other replicas
-    /// have its data.
+    /// have its data, or too few nodes can vote.
     async fn check_replicas(
         &self,
         client: &Client,
@@ -274,6 +291,8 @@ impl Replacement {
         }
 
         let map: GetShardMapResponse = client.get("GetShardMap", &[]).await?;
+        cluster.check_majority(&map)?;
+
         let mut gone = cluster.gone();
         gone.insert(self.old.clone());
         let shards = without_enough_replicas(&map, &gone);
@@ -375,8 +394,8 @@ impl Replacement {
         let shards = without_enough_replicas(&map, &cluster.gone());
         if shards > 0 {
             left.push(format!(
-                "{shards} shards have too few of their earlier replicas left: start one of those that left, or give up what \
-                 only they hold with `troupe layout skip-dead-nodes --version {} --allow-missing-data`.",
+                "{shards} shards have too few of their earlier replicas left: start one of those that left. If all are lost for \
+                 good, give up what only they hold with `troupe layout skip-dead-nodes --version {} --allow-missing-data`.",
                 cluster.layout.version
             ));
         }

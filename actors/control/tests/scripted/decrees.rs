@@ -148,6 +148,21 @@ fn a_command_that_times_out_behind_a_slow_disk_blames_no_node() {
     );
 }
 
+/// Regression: the error named nodes that had been asked a moment before.
+#[test]
+fn a_command_whose_turn_comes_late_blames_no_linked_node() {
+    let mut voter = Voter::new();
+    voter.command(photos());
+    voter.tick(1).command(create_key(KEY, "key"));
+    assert_eq!(voter.tick(CONFIRM_MS - 1).told("Prepare"), [1, 2]);
+
+    let answers = voter.tick(1).answers();
+    let Some(Err(error)) = answers.last() else {
+        panic!("{answers:?}")
+    };
+    assert!(error.to_string().contains("through one node"), "{error}");
+}
+
 /// A voter whose first Prepare has just been refused.
 fn outbid_proposer() -> Voter {
     let mut voter = Voter::new();
