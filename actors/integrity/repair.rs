@@ -278,6 +278,7 @@ impl RepairRun<'_> {
                     log::info!(
                         "the store is compacted: the node uses the shorter file after its next stop"
                     );
+                    progress.shards = SHARD_COUNT;
                     progress.state = RepairState::Idle;
                 }
                 None => {
@@ -326,11 +327,8 @@ impl RepairRun<'_> {
         let used = tree
             .stats()
             .map_or(u64::MAX, |stats| stats.used_bytes.max(1));
-        let copied = if step.is_complete {
-            used
-        } else {
-            self.copied.min(used - 1)
-        };
+        // Only the end of the compaction counts as all of it.
+        let copied = self.copied.min(used - 1);
         let done = (u128::from(copied) * SHARD_COUNT as u128 / u128::from(used)) as usize;
         Some(Ok(self.spend(step.bytes).map_continue(|()| done)))
     }

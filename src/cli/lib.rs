@@ -308,7 +308,7 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         }
         Command::Backup(command) => backup::run(&client, command, cli.quiet).await,
         Command::Garage(command) => garage::run(&client()?, command, cli.quiet).await,
-        Command::Repair(args) => repair::run(&client()?, &args).await,
+        Command::Repair(args) => repair::run(&client()?, &args, cli.quiet).await,
         Command::Layout(command) => layout::run(&client()?, command).await,
         Command::Upgrade(command) => upgrade::run(&client()?, command).await,
         Command::Bucket(command) => bucket::run(&client()?, command).await,

@@ -3,10 +3,17 @@ use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Report, confirm};
 use clap::{Args, Subcommand};
+use indicatif::{ProgressBar, ProgressStyle};
+use std::time::Duration;
+use tokio::time::sleep;
 use troupe_admin::model::{
-    AcceptDataLossResponse, LocalLaunchRepairOperationRequest, MultiResponse, RepairType,
-    ScrubCommand,
+    AcceptDataLossResponse, LocalLaunchRepairOperationRequest, LocalListWorkersRequest,
+    MultiResponse, RepairType, ScrubCommand, WorkerInfoResp, WorkerStateResp,
 };
+use troupe_base::limits::SHARD_COUNT;
+
+/// The interval between progress checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(super) struct RepairArgs {
@@ -29,24 +36,12 @@ enum Repair {
     /// Abort the comparisons and repairs of replicas in progress, and restart them
     ClearResyncQueue,
     /// Read every row, replace damaged rows from the other replicas, and do what `recount` does
-    Scrub {
-        /// The action
-        #[arg(value_enum, default_value_t = ScrubCommand::Start)]
-        command: ScrubCommand,
-    },
+    Scrub(RepairOrder),
     /// Verify counters and digests against the rows, and correct them
-    Recount {
-        /// The action
-        #[arg(value_enum, default_value_t = ScrubCommand::Start)]
-        command: ScrubCommand,
-    },
+    Recount(RepairOrder),
     /// Rewrite the store's file without its free space; the node uses the new file after its next
     /// stop
-    Compact {
-        /// The action
-        #[arg(value_enum, default_value_t = ScrubCommand::Start)]
-        command: ScrubCommand,
-    },
+    Compact(RepairOrder),
     /// Let this node take part in reads again after a data loss, although it was not compared with
     /// all other replicas
     LostData,
@@ -54,6 +49,31 @@ enum Repair {
     /// deleted at once, and no revocation, time to live or job stays dated in the future
     TrustClock,
 }
+
+#[derive(Clone, Copy, Debug, Args)]
+struct RepairOrder {
+    /// The action
+    #[arg(value_enum, default_value_t = ScrubCommand::Start)]
+    command: ScrubCommand,
+    /// After `start` or `resume`, show the progress until the repair ends, and fail unless it has
+    /// finished
+    #[arg(long)]
+    wait: bool,
+}
+
+impl Repair {
+    fn is_awaited(self) -> bool {
+        let (Repair::Scrub(order) | Repair::Recount(order) | Repair::Compact(order)) = self else {
+            return false;
+        };
+        order.wait && matches!(order.command, ScrubCommand::Start | ScrubCommand::Resume)
+    }
+}
+
+/// It follows every `trust-clock`, because no node knows what the clock of a backend has shown.
+const NEW_KEY_ADVICE: &str = "\
+If a clock was more than ten minutes ahead, a sign-out may not end the temporary credentials that it has issued.
+Then give their issuer a new key with `troupe key create`, and end the old one with `troupe key delete`.";
 
 /// The warning that an operator must confirm for `trust-clock`.
 const CLOCK_WARNING: &str = "\
@@ -70,14 +90,18 @@ buckets and keys, so that a deleted key is valid again. All of it is repaired if
 Use this command only if they will not. It also revokes all temporary credentials, because revocations may be missing.
 End the wait?";
 
-pub(super) async fn run(client: &Client, args: &RepairArgs) -> Result<Report, CliError> {
+pub(super) async fn run(
+    client: &Client,
+    args: &RepairArgs,
+    is_quiet: bool,
+) -> Result<Report, CliError> {
     let repair_type = match args.what {
         Repair::Tables => RepairType::Tables,
         Repair::Rebalance => RepairType::Rebalance,
         Repair::ClearResyncQueue => RepairType::ClearResyncQueue,
-        Repair::Scrub { command } => RepairType::Scrub(command),
-        Repair::Recount { command } => RepairType::Recount(command),
-        Repair::Compact { command } => RepairType::Compact(command),
+        Repair::Scrub(order) => RepairType::Scrub(order.command),
+        Repair::Recount(order) => RepairType::Recount(order.command),
+        Repair::Compact(order) => RepairType::Compact(order.command),
         Repair::TrustClock => {
             confirm(args.yes, CLOCK_WARNING)?;
             RepairType::TrustClock
@@ -96,19 +120,73 @@ pub(super) async fn run(client: &Client, args: &RepairArgs) -> Result<Report, Cl
         }
     };
 
-    let takes_time = !matches!(repair_type, RepairType::TrustClock);
     let body = LocalLaunchRepairOperationRequest { repair_type };
     let answers: MultiResponse<()> = client
         .post("LaunchRepairOperation", &[nodes(args.all_nodes)], &body)
         .await?;
 
-    let done = answers
-        .success
-        .keys()
-        .map(|node| format!("Node {} does so.", short(node)));
-    let text = done.chain(
-        takes_time.then(|| "`troupe worker list` shows the progress of a repair.".to_owned()),
-    );
-    let text = text.collect::<Vec<_>>().join("\n");
-    Ok(Report::new(&answers, text).failing(failure(&answers.error)))
+    let mut lines = Vec::new();
+    if args.what.is_awaited() {
+        for node in answers.success.keys() {
+            let result = wait(client, node, &progress_bar(node, is_quiet)).await?;
+            lines.push(format!("Node {} has finished: {result}.", short(node)));
+        }
+    } else {
+        for node in answers.success.keys() {
+            lines.push(format!("Node {} does so.", short(node)));
+        }
+        lines.push(next_step(repair_type).to_owned());
+    }
+    Ok(Report::new(&answers, lines.join("\n")).failing(failure(&answers.error)))
+}
+
+fn next_step(repair_type: RepairType) -> &'static str {
+    match repair_type {
+        RepairType::TrustClock => NEW_KEY_ADVICE,
+        RepairType::Compact(ScrubCommand::Start | ScrubCommand::Resume) => {
+            "Restart only after its end: `troupe worker list` shows it, and --wait waits for it."
+        }
+        _ => "`troupe worker list` shows the progress of a repair.",
+    }
+}
+
+/// Waits until the node's repair has finished, and returns what the node says about it.
+async fn wait(client: &Client, node: &str, bar: &ProgressBar) -> Result<String, CliError> {
+    loop {
+        let worker = repair_worker(client, node).await?;
+        let details = worker.freeform.join("; ");
+        match (worker.state, worker.queue_length) {
+            (WorkerStateResp::Busy, Some(left)) => {
+                bar.set_position((SHARD_COUNT as u64).saturating_sub(left))
+            }
+            (_, Some(0)) => return Ok(details),
+            _ => {
+                let node = short(node);
+                return Err(CliError::RepairUnfinished { node, details });
+            }
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn repair_worker(client: &Client, node: &str) -> Result<WorkerInfoResp, CliError> {
+    let all = LocalListWorkersRequest::default();
+    let answer: MultiResponse<Vec<WorkerInfoResp>> =
+        client.post("ListWorkers", &[("node", node)], &all).await?;
+    let mut workers = answer.success.into_values().flatten();
+    workers
+        .find(|worker| worker.name == WorkerInfoResp::REPAIR)
+        .ok_or_else(|| failure(&answer.error).unwrap_or_else(|| CliError::NoSuchNode(short(node))))
+}
+
+/// It is drawn only in a terminal, and disappears when it is dropped.
+fn progress_bar(node: &str, is_quiet: bool) -> ProgressBar {
+    if is_quiet {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template("Node {msg} {wide_bar} {percent} %, {eta} left")
+        .expect("the template is valid");
+    ProgressBar::new(SHARD_COUNT as u64)
+        .with_style(style)
+        .with_message(short(node))
 }

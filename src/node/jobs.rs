@@ -496,8 +496,9 @@ fn links(peering: &Peering) -> JobReport {
 
     for duplicate in peering.duplicates() {
         let text = format!(
-            "{duplicate}: empty the `metadata_dir` of the copy, which turns it into a new node, or leave it stopped; to \
-             keep the copy instead, stop it and start the original again"
+            "{duplicate}: find out which is the copy, and keep it stopped. If the original has \
+             exited, start it after that. To turn the copy into a new node, move everything out of \
+             its `metadata_dir`"
         );
         report
             .findings
@@ -925,7 +926,8 @@ fn data_loss(engine: &Engine) -> JobReport {
     let mut report = JobReport::default();
     if let Some(warning) = data_loss_warning(engine) {
         let text = format!(
-            "{warning}: start its peers, or accept the data loss with `troupe repair lost-data`"
+            "{warning}: start its peers, and wait. Only if they will not come back, accept the \
+             data loss with `troupe repair lost-data`"
         );
         report.findings.push(FindingKind::DataLoss.found(text));
     }
@@ -1002,8 +1004,15 @@ fn repair(progress: RepairProgress) -> JobReport {
         ..
     } = progress;
 
-    let mut worker = worker(WorkerId::Repair, "Scrub", state == RepairState::Running);
+    let mut worker = worker(
+        WorkerId::Repair,
+        WorkerInfoResp::REPAIR,
+        state == RepairState::Running,
+    );
     worker.persistent_errors = Some(damaged - replaced.min(damaged));
+    if state != RepairState::Idle || shards == SHARD_COUNT {
+        worker.queue_length = Some((SHARD_COUNT - shards) as u64);
+    }
     if state != RepairState::Idle {
         worker.progress = Some(match kind {
             RepairKind::Compact => format!("{kind}: {} %", shards * 100 / SHARD_COUNT),

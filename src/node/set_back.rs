@@ -16,7 +16,8 @@ pub(super) async fn watch(engine: Engine) {
                 Ok(()) => log::warn!(
                     "the time has gone back: revocations that were dated in the future count as \
                      made now. Times to live and jobs keep their dates: if the clock is right, run \
-                     `troupe repair trust-clock -a`"
+                     `troupe repair trust-clock -a`. A sign-out may not end the temporary \
+                     credentials that the wrong clock has issued: replace their access key"
                 ),
                 Err(error) => log::debug!("a correction of the clock is not recorded yet: {error}"),
             }

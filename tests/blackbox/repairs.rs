@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use troupe_harness::home::{damage, hide_rows};
-use troupe_harness::{Home, Node, check_error, wait_until};
+use troupe_harness::{Home, Node, check_error, wait_for_text, wait_until};
 
 const VALUE: &str = "the value that the disk is going to damage";
 
@@ -119,6 +119,28 @@ fn a_repair_that_was_paused_is_still_so_after_a_restart_and_goes_on() {
 }
 
 #[test]
+fn a_wait_for_a_compaction_fails_if_that_is_cancelled_or_paused() {
+    let node = Node::dev();
+    node.client()
+        .put("pk", "sk", None, vec![7; 1 << 16])
+        .expect(204);
+    // The stop moves the item from the journal into the file that is compacted.
+    let node = Node::dev_in(node.stop(), &[]);
+    let cli = &node.cli;
+    cli.run(&["worker", "set", "repair-bytes-per-second", "1"]);
+
+    for order in ["cancel", "pause"] {
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| cli.fail(&["repair", "compact", "--wait"]));
+            wait_for_text("busy", || worker(&node)["state"].to_string());
+            cli.run(&["repair", "compact", order]);
+            let said = waiting.join().unwrap().err;
+            assert!(said.contains("has not finished"), "{order}: {said}");
+        });
+    }
+}
+
+#[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_compacted_store_is_shorter_after_a_restart_and_holds_the_same() {
     let node = Node::dev();
@@ -138,7 +160,8 @@ fn a_compacted_store_is_shorter_after_a_restart_and_holds_the_same() {
     };
     let before = length(&home);
     let node = Node::dev_in(home, &[]);
-    assert!(repair(&node, "compact", "start").contains("after the node's next stop"));
+    let said = node.cli.run(&["repair", "compact", "--wait"]);
+    assert!(said.contains("after the node's next stop"), "{said}");
     node.client().put("pk", "late", None, "value").expect(204);
     let home = node.stop();
     assert!(length(&home) < before / 2, "{} of {before}", length(&home));

@@ -69,8 +69,10 @@ impl Clocked {
     }
 
     fn trust(&self, at: usize) {
-        self.cluster
+        let said = self
+            .cluster
             .command(at, &["repair", "trust-clock", "--yes"]);
+        assert!(said.contains("a new key"), "{said}");
     }
 
     fn wait_until_counted(&self, items: u64) {

@@ -3,7 +3,7 @@
 use crate::membership::wait_until_settled;
 use std::fs;
 use std::path::Path;
-use troupe_harness::home::{damage, find};
+use troupe_harness::home::{damage, find, hide_rows};
 use troupe_harness::{Cluster, wait_for_text, wait_until};
 
 const VALUE: &str = "the value that one disk is going to damage";
@@ -44,19 +44,9 @@ fn damaged() -> Cluster {
 #[test]
 fn a_damaged_item_is_replaced_from_the_other_replicas() {
     let cluster = damaged();
-    let list = cluster.command(1, &["worker", "list"]);
-    let line = list.lines().find(|line| line.contains("Scrub")).unwrap();
-    let number = line.split_whitespace().next().unwrap();
     let scrub = |expected: &str| {
-        cluster.command(1, &["repair", "scrub"]);
-        wait_until("the scrub ends", || {
-            let said = cluster.command(1, &["worker", "info", number]);
-            if said.contains("Idle") && said.contains(expected) {
-                Ok(())
-            } else {
-                Err(said)
-            }
-        });
+        let said = cluster.command(1, &["repair", "scrub", "--wait"]);
+        assert!(said.contains(expected), "{said}");
     };
     scrub("last scrub: 1 damaged items, 1 of them replaced");
     scrub("last scrub: 0 damaged items, 0 of them replaced, 0 partitions corrected");
@@ -84,6 +74,38 @@ fn a_damaged_item_is_replaced_when_it_is_read() {
         log if is_intact(&log) => Ok(()),
         log => Err(log),
     });
+}
+
+/// The rows vanish after their row check, so only a scrub notices it. A shard that still counted as
+/// complete would take its missing item for deleted, and delete it at the other replicas too.
+#[test]
+fn a_scrub_has_every_shard_refilled_that_lacks_rows() {
+    // With a random bucket id, any two of these may share a shard.
+    const PARTITIONS: [&str; 4] = ["pk", "second", "third", "fourth"];
+    let mut cluster = written();
+    for pk in &PARTITIONS[1..] {
+        cluster.client(0).put(pk, "victim", None, VALUE).expect(204);
+    }
+    cluster.wait_for_gauge(1, "items", 5);
+    cluster.stop(1);
+    let meta = cluster.home(1).path().join("meta");
+    cluster.start_node(1);
+    cluster.command(1, &["healthcheck", "--wait", "1m"]);
+    cluster.wait_until_compared(1);
+
+    cluster.signal(1, "STOP");
+    assert!(hide_rows(&meta, |key| key.ends_with(b"victim")) >= PARTITIONS.len());
+    cluster.signal(1, "CONT");
+    cluster.command(1, &["repair", "scrub"]);
+    let log = wait_for_text("scrub done", || cluster.node(1).log());
+    assert!(log.matches("lacks rows").count() > 1, "{log}");
+
+    cluster.wait_for_gauge(1, "items", 5);
+    for at in 0..3 {
+        for pk in PARTITIONS {
+            assert!(cluster.client(at).read(pk, "victim").holds(&[Some(VALUE)]));
+        }
+    }
 }
 
 /// The row's key belongs to no partition: the item is missing, although the shard clock covers it.

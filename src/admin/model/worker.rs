@@ -66,6 +66,10 @@ impl WorkerInfoResp {
     /// it loses.
     pub const HAND_OVER: &str = "Hand-over";
 
+    /// The name of the worker that scrubs, recounts and compacts. Its queue is the work that is
+    /// left, in shards: zero after a repair that has finished, and none after one that ended early.
+    pub const REPAIR: &str = "Scrub";
+
     /// Whether replicas differ or shards are moving.
     pub fn is_syncing(&self) -> bool {
         let is_busy = matches!(
