@@ -21,6 +21,10 @@ export default class KeyvTroupe {
     this.#prefix = this.#bucket.partition(prefix).key
   }
 
+  get [Symbol.toStringTag]() {
+    return 'KeyvTroupe'
+  }
+
   get namespace() {
     return this.#namespace
   }

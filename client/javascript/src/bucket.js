@@ -80,6 +80,14 @@ export class Bucket {
     })
   }
 
+  /**
+   * Vue wraps an object without a tag in a proxy, through which private fields cannot be read. So
+   * each class that callers get, and whose methods use such fields, has a tag.
+   */
+  get [Symbol.toStringTag]() {
+    return 'Bucket'
+  }
+
   partition(key) {
     checkCount('partition', arguments, 1)
     return new Partition(this.#caller, checkKey(key))

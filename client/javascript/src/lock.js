@@ -35,6 +35,10 @@ export class Lock {
     this.#report = onInterruption
   }
 
+  get [Symbol.toStringTag]() {
+    return 'Lock'
+  }
+
   async acquire(options) {
     checkCount('acquire', arguments, 1)
     const { wait = Infinity, signal } = checked('acquire', options, ['wait', 'signal'])
@@ -150,6 +154,10 @@ class HeldLock {
     // A release that is refused after the lease tells nothing about the time of the work.
     if (wasHeld && (wasReleased || msLeft(end) <= 0)) return result
     throw held.signal.reason
+  }
+
+  get [Symbol.toStringTag]() {
+    return 'HeldLock'
   }
 
   get isHeld() {

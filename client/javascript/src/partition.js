@@ -48,6 +48,10 @@ export class Partition {
     )
   }
 
+  get [Symbol.toStringTag]() {
+    return 'Partition'
+  }
+
   async get(sortKey, options) {
     checkCount('get', arguments, 2)
     return this.#read(sortKey, checked('get', options, ['signal']))

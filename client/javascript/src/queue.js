@@ -40,6 +40,10 @@ export class Queue {
     this.#report = onInterruption
   }
 
+  get [Symbol.toStringTag]() {
+    return 'Queue'
+  }
+
   async put(value, options) {
     checkCount('put', arguments, 2)
     const { delay, signal } = checked('put', options, ['delay', 'signal'])
@@ -182,6 +186,10 @@ class Job extends Content {
         job.#renewAt = after(job.#lease / 10)
       }
     }
+  }
+
+  get [Symbol.toStringTag]() {
+    return 'Job'
   }
 
   async ack(options) {

@@ -23,6 +23,10 @@ export class RateLimit {
     this.#window = window
   }
 
+  get [Symbol.toStringTag]() {
+    return 'RateLimit'
+  }
+
   async hit(key, options) {
     checkCount('hit', arguments, 2)
     const { cost = 1, signal } = checked('hit', options, ['cost', 'signal'])

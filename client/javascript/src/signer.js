@@ -16,6 +16,10 @@ export class Signer {
     this.#scope = `${this.#date.slice(0, 8)}/${region}/${service}/aws4_request`
   }
 
+  get [Symbol.toStringTag]() {
+    return 'Signer'
+  }
+
   async headers(method, path, query, headers, bodyHash) {
     const { accessKeyId, sessionToken } = this.#credentials
     const signed = { ...headers, 'x-amz-date': this.#date }

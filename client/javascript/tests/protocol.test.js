@@ -19,6 +19,9 @@ import {
   Signer,
   Unavailable,
 } from 'troupe-k2v'
+import * as client from 'troupe-k2v'
+import * as keyv from 'troupe-k2v/keyv'
+import * as localCopy from 'troupe-k2v/local-copy'
 
 const VECTORS = new URL('../../../tests/vectors/sigv4/', import.meta.url)
 const KEY = { accessKeyId: 'id', secretAccessKey: 'secret' }
@@ -567,4 +570,40 @@ test('the limit of open files is named', async () => {
     const expected = { name: 'Unavailable', message: /nothing was sent.*ulimit -n/ }
     await assert.rejects(bucket.partition('p').set('k', 'v'), expected)
   })
+})
+
+test("every class works in Vue's reactive state", () => {
+  // Vue chooses by this rule what it wraps.
+  const isWrapped = (object) => Object.prototype.toString.call(object) === '[object Object]'
+  const reactive = (object) => (isWrapped(object) ? new Proxy(object, {}) : object)
+  for (const [name, { prototype }] of Object.entries({ ...client, ...keyv, ...localCopy })) {
+    const isClass = /^class /.test(prototype?.constructor)
+    if (isClass && !(prototype instanceof Error)) assert.ok(!isWrapped(prototype), name)
+  }
+
+  const entry = { sk: 'a', v: ['eA=='], etag: '"e"', existed: true, attempts: 1 }
+  const answer = (_, { method }) =>
+    Response.json(method === 'GET' ? entry.v : { results: [entry], items: [entry] }, ITEM)
+  return answeredBy(answer, async (kv) => {
+    const items = reactive(reactive(kv).partition('p'))
+    assert.equal(reactive(await items.get('a')).text(), 'x')
+    const [job] = await reactive(new Queue(items)).take()
+    assert.ok(await reactive(job).ack())
+    assert.ok(await reactive(await reactive(new Lock(items, 'a')).acquire()).release())
+  })
+})
+
+test('an object that only behaves like a string or a number is refused', async () => {
+  class Kind extends String {
+    toString = () => 'Kind.A'
+  }
+  const kv = new Bucket({ url: 'k2v://key:secret@127.0.0.1:1/bucket' })
+  const items = kv.partition('p')
+  const kind = new Kind('a')
+  await refuses(() => kv.partition(kind), /this Kind/)
+  await refuses(() => items.get(kind), /this Kind/)
+  await refuses(() => items.set(kind, '1'), /this Kind/)
+  await refuses(() => items.set('a', kind), /this Kind/)
+  await refuses(() => items.items({ prefix: kind }), /this Kind/)
+  await refuses(() => items.incr('a', { by: Object(1) }), /this Number/)
 })
