@@ -572,8 +572,9 @@ export class Queue {
   /**
    * Leases one job after the other, renews it until the next is asked for, and acknowledges none.
    * In an outage the loop waits, and `ack` and `retry` return false. `signal` ends the loop, and an
-   * unhandled SIGTERM the process, after the running job. In process 1 of a container, SIGTERM ends
-   * only the loop. Renewals need the event loop, so a job must not block it for most of a lease.
+   * unhandled SIGTERM the process, after the running job or one that is on its way. In process 1 of
+   * a container, SIGTERM ends only the loop. Renewals need the event loop, so a job must not block
+   * it for most of a lease.
    */
   jobs(options?: CallOptions): AsyncGenerator<Job, void>
   /**

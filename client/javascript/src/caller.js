@@ -31,7 +31,7 @@ import {
   WATCH_SILENCE_MAX_MS,
 } from './limits.js'
 import { Line } from './line.js'
-import { lastErrors, prolongers } from './outage.js'
+import { waits } from './outage.js'
 import { canonicalQuery, sha256, Signer } from './signer.js'
 import { backoff, pause, within } from './time.js'
 
@@ -78,7 +78,7 @@ export class Caller {
   }
 
   /**
-   * Makes a call, and parses its successful answer.
+   * Makes a call, and parses its successful answer. `call` is changed, so it serves only once.
    *
    * `call.cutShort` gives the result if renewable credentials end while the call waits for a change.
    * A copy would wait anew, so the caller asks for the rest of its time instead.
@@ -169,19 +169,25 @@ export class Caller {
     return `${origin}${path}?${signed}`
   }
 
-  async #inLine(original, attempt) {
+  async #inLine(call, attempt) {
     // Before the first `await`, after which a browser has lost the caller's context.
-    const call = { ...original, traceparent: this.#traceparent?.() }
+    call.traceparent = this.#traceparent?.()
+    const wait = waits.get(call.signal)
+    wait?.noteCall(call)
+
     const line = this.#lineOf(call)
     const queuedAt = performance.now()
     const hasWaited = await line?.enter(call, { signal: call.signal })
+    wait?.noteAdmission()
     try {
       // Otherwise the line would grow throughout an outage, and send stale writes after it.
       const silenceMs = performance.now() - Math.max(queuedAt, this.#servedAt)
       if (hasWaited && silenceMs > this.#deadlineMs(call)) {
         throw new Unavailable('nothing was sent: no node has answered the calls before this one')
       }
-      return await this.#repeat(call, attempt)
+      const result = await this.#repeat(call, attempt, wait)
+      wait?.noteOutcome()
+      return result
     } finally {
       line?.leave(call)
     }
@@ -197,17 +203,20 @@ export class Caller {
     return isOnLease ? this.#leaseLine : this.#line
   }
 
-  async #repeat(call, attempt) {
+  /** Gives the call a new request id, if it takes one. */
+  #identify(call) {
+    if (!call.withId) return
+    call.id = `${this.now().getTime()}-${randomName()}`
+    Object.assign(call, call.withId(call.id))
+  }
+
+  async #repeat(call, attempt, wait) {
     const line = this.#lineOf(call)
     const reenter = () => line?.enter(call, { signal: call.signal, isRetry: true })
-    const newRequest = () => ({
-      ...call,
-      ...call.withId?.(`${this.now().getTime()}-${randomName()}`),
-    })
-    let request = newRequest()
+    this.#identify(call)
     const deadlineMs = this.#deadlineMs(call)
-    const attempts = new Attempts(request, this.#timeoutMs, deadlineMs)
-    prolongers.get(call.signal)?.(uploadMs(request))
+    const attempts = new Attempts(call, this.#timeoutMs, deadlineMs)
+    wait?.prolong(uploadMs(call))
     await this.#survey(call.signal)
 
     for (;;) {
@@ -215,17 +224,17 @@ export class Caller {
       const beganAt = performance.now()
       // An upload on a slow link can look like a frozen node, so after a failure it gets its time.
       if (attempts.count || call.isSentOnce) {
-        request.staysUntil = performance.now() + uploadMs(request)
+        call.staysUntil = performance.now() + uploadMs(call)
       }
       try {
         await this.credentials(attempts.allow(this.#timeoutMs), call.signal)
         if (!isMovable(call) && this.#isSilent(endpoint, SILENCE_MAX_MS)) {
           endpoint = await this.#findAnswering(endpoint, call.signal)
         }
-        return await attempt(endpoint, request, attempts.timeoutMs())
+        return await attempt(endpoint, call, attempts.timeoutMs())
       } catch (error) {
         if (!(error instanceof K2VError) || error === call.signal?.reason) throw error
-        if (call.signal) lastErrors.set(call.signal, error)
+        wait?.noteFailure(error)
         if (isTransient(error)) this.avoid(endpoint)
 
         // A call that pauses must not keep the others out.
@@ -252,7 +261,7 @@ export class Caller {
         // Under a new id, a request that may have been applied would be applied again.
         const needsNewId = !attempts.unknown &&
           (isSkewed || ['RequestIdTooNew', 'RequestIdExpired'].includes(error.code))
-        if (needsNewId) request = newRequest()
+        if (needsNewId) this.#identify(call)
 
         attempts.fail(error, isRenewable || isSkewed || isAbroad || needsNewId, this.#knowsCluster)
         const pauses = { ...BACKOFF_MS, longest: attempts.allow(BACKOFF_MS.longest) }
@@ -410,6 +419,7 @@ export class Caller {
       timeoutMs,
       isMovable(call) && !call.isProbe && (() => this.#isFrozen(endpoint, call)),
     )
+    waits.get(call.signal)?.noteAttempt(exchange)
     await exchange.send(
       `${endpoint.origin}${path}${query.length ? '?' : ''}${canonicalQuery(query)}`,
       headers,

@@ -3,7 +3,7 @@
 import { lost, READ } from './call.js'
 import { Unavailable } from './errors.js'
 import { BROWSER_WAITS_MAX, RESPONSE_BYTES_MAX, SILENCE_MAX_MS } from './limits.js'
-import { prolongers } from './outage.js'
+import { waits } from './outage.js'
 
 /**
  * One request and its response. It is aborted by the caller's signal, or if the node is silent for
@@ -16,6 +16,7 @@ export class Exchange {
   #abort = () => this.close()
   #releaseSlot
   #isFrozen
+  mayBeSent = false
 
   constructor(endpoint, call, timeoutMs, isFrozen) {
     this.#isFrozen = isFrozen
@@ -40,6 +41,7 @@ export class Exchange {
     }
     // Deno sends a request again if its connection breaks, unless the body is a stream.
     if (globalThis.Deno && safety !== READ) request.body = ReadableStream.from([body])
+    this.mayBeSent = true
     this.response = await this.#await(fetch(url, request))
   }
 
@@ -66,7 +68,7 @@ export class Exchange {
     const isOutcome = ok && headers.get('content-type')?.startsWith('application/json')
     let text = ''
     for await (const chunk of this.text()) {
-      if (isOutcome) prolongers.get(this.#call.signal)?.(0)
+      if (isOutcome) waits.get(this.#call.signal)?.prolong(0)
       text += chunk
       if (text.length <= RESPONSE_BYTES_MAX) continue
       this.close()

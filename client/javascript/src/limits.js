@@ -31,8 +31,10 @@ export const REQUEST_WAIT_MAX_MS = 20_000
 export const WAITED_MIN_MS = 2_000
 /** If a node's `Date` differs by more from this machine's time, the node's time is used. */
 export const CLOCK_SKEW_MAX_MS = 30_000
-/** How much silence may follow a lock's or a queue's `wait`. Then `OutcomeUnknown` is thrown. */
+/** How much silence may follow a lock's or a queue's `wait`. Then the call fails. */
 export const WAIT_GRACE_MS = 10_000
+/** The same after a worker is stopped. It is less than the 10 s after which Docker kills. */
+export const STOP_GRACE_MS = 5_000
 /** The lease of a lock or a job unless it is told. */
 export const LEASE_SECONDS = 30
 /**

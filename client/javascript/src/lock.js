@@ -45,7 +45,7 @@ export class Lock {
     const until = after(wait)
     return outlast(
       { until, signal, report: this.#report },
-      (signal) => this.#claim(wait, until, signal),
+      ({ ended }) => this.#claim(wait, until, ended),
     )
   }
 

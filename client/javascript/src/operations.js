@@ -2,7 +2,7 @@
 
 import { ACTIONS, checked, checkKey, DELETE, ENTRY, OPERATION } from './arguments.js'
 import { Throttle } from './attempts.js'
-import { identified, READ, REPEATABLE_WRITE, SINGLE_WRITE } from './call.js'
+import { identified, IDENTIFIED_WRITE, READ, REPEATABLE_WRITE, SINGLE_WRITE } from './call.js'
 import { jsonBytes, utf8 } from './encoding.js'
 import { InvalidRequest } from './errors.js'
 import { BACKOFF_MS, PAGE_SIZE, REQUEST_WAIT_MAX_MS } from './limits.js'
@@ -98,6 +98,16 @@ export async function take(caller, partitionKey, selection, { until, signal }, p
     // A node that is stopping answers without waiting.
     await backoff(1, BACKOFF_MS, signal)
   }
+}
+
+/**
+ * Repeats a take under its id, but without its wait. That returns what an earlier copy has taken,
+ * and no copy takes anything afterwards.
+ */
+export function closeTake(caller, { partitionKey, query, id }, selection, signal, parseEntry) {
+  const content = { safety: IDENTIFIED_WRITE, body: jsonBytes({ id, ...selection }) }
+  const call = { method: 'POST', partitionKey, query, ...content, isOnLease: true, signal }
+  return caller.call(call, ({ text }) => JSON.parse(text).items.map(parseEntry))
 }
 
 /**

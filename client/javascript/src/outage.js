@@ -1,49 +1,125 @@
 // Lets the wait for a lock or a job outlast an outage.
 
+import { IDENTIFIED_WRITE, RECORDED_REFUSALS } from './call.js'
 import { OutcomeUnknown, Unavailable } from './errors.js'
-import { BACKOFF_MS, WAIT_GRACE_MS } from './limits.js'
+import { BACKOFF_MS, CALLS_MAX, STOP_GRACE_MS, WAIT_GRACE_MS } from './limits.js'
 import { after, backoff, pause } from './time.js'
 
+/** The `Wait` that a signal belongs to. Calls with that signal report their progress to it. */
+export const waits = new WeakMap()
+
 /**
- * For the signal of each `outlast`, a function that lets it go on for a time and the grace.
- * Transfers call it.
+ * Repeats `attempt` after each error that may pass before `until`, a time of `performance.now`.
+ * `signal` abandons it, while `stop` leaves it time to finish what it has begun.
  */
-export const prolongers = new WeakMap()
-/** The last error of a call with this signal. */
-export const lastErrors = new WeakMap()
-
-/** Repeats `attempt` after each error that may pass before `until`, a time of `performance.now`. */
-export async function outlast({ until, signal, report }, attempt) {
+export async function outlast({ until, signal, stop, report }, attempt) {
   signal?.throwIfAborted()
-  const over = new AbortController()
-  signal?.addEventListener('abort', () => over.abort(signal.reason), { signal: over.signal })
-  const why = () => lastErrors.get(over.signal)?.message ?? 'no answer'
-  const end = () =>
-    over.abort(new OutcomeUnknown(`no node served the call within its wait: ${why()}`))
-  let timer
-  const prolong = (ms) => {
-    clearTimeout(timer)
-    const left = Math.max(until - performance.now(), ms) + WAIT_GRACE_MS
-    // A longer timer would fire at once.
-    timer = left < 2 ** 31 && setTimeout(end, left)
-  }
-  prolongers.set(over.signal, prolong)
-  prolong(0)
-
+  const wait = new Wait(until, signal, stop)
   try {
     for (let failures = 1;; failures++) {
       try {
-        return await attempt(over.signal)
+        return await attempt(wait)
       } catch (error) {
         if (!mayPass(error) || after(error.retryAfter ?? 0) >= until) throw error
         report(error)
-        await pause((error.retryAfter ?? 0) * 1000, over.signal)
-        await backoff(failures, BACKOFF_MS, over.signal)
+        await pause((error.retryAfter ?? 0) * 1000, wait.stopped)
+        await backoff(failures, BACKOFF_MS, wait.stopped)
       }
     }
   } finally {
-    clearTimeout(timer)
-    over.abort()
+    wait.end()
+  }
+}
+
+/** When an `outlast` ends, and what its calls, one after the other, may have done by then. */
+class Wait {
+  #ending = new AbortController()
+  #stopping = new AbortController()
+  ended = this.#ending.signal
+  /** Aborted by a stop, and at the latest with `ended`. */
+  stopped = this.#stopping.signal
+  #until
+  #graceMs = WAIT_GRACE_MS
+  #timer
+  #lastError
+  #call
+  #isInLine = false
+  /** The present call's attempt, until it has ended. */
+  #exchange
+  /** Whether an attempt of the present call has ended with an unknown outcome. */
+  #isInDoubt = false
+  #wasEarlierCallUnsettled = false
+
+  constructor(until, signal, stop) {
+    this.#until = until
+    signal?.addEventListener('abort', () => this.end(signal.reason), { signal: this.ended })
+    stop?.addEventListener('abort', () => this.#stop(stop.reason), { signal: this.ended })
+    waits.set(this.ended, this).set(this.stopped, this)
+    this.prolong(0)
+  }
+
+  /** The present call, if it is a write that may have reached a node, and has no outcome. */
+  get unsettledWrite() {
+    const mayBeApplied = this.#isInDoubt || this.#exchange?.mayBeSent
+    return mayBeApplied && this.#call.safety === IDENTIFIED_WRITE ? this.#call : undefined
+  }
+
+  /** Lets the wait go on for `ms` and the grace. Transfers call it. */
+  prolong(ms) {
+    if (this.ended.aborted) return
+    clearTimeout(this.#timer)
+    const left = Math.max(this.#until - performance.now(), ms) + this.#graceMs
+    // A longer timer would fire at once.
+    this.#timer = left < 2 ** 31 && setTimeout(() => this.end(this.#timeoutError()), left)
+  }
+
+  noteCall(call) {
+    if (this.unsettledWrite) this.#wasEarlierCallUnsettled = true
+    this.noteOutcome()
+    this.#call = call
+    this.#isInLine = true
+  }
+
+  noteAdmission() {
+    this.#isInLine = false
+  }
+
+  noteAttempt(exchange) {
+    this.#exchange = exchange
+  }
+
+  noteFailure(error) {
+    if (RECORDED_REFUSALS.includes(error.code)) return this.noteOutcome()
+    this.#lastError = error
+    this.#exchange = undefined
+    if (error instanceof OutcomeUnknown) this.#isInDoubt = true
+  }
+
+  noteOutcome() {
+    this.#exchange = undefined
+    this.#isInDoubt = false
+  }
+
+  end(reason) {
+    clearTimeout(this.#timer)
+    this.#ending.abort(reason)
+    this.#stopping.abort(reason)
+  }
+
+  #stop(reason) {
+    this.#until = -Infinity
+    this.#graceMs = STOP_GRACE_MS
+    this.prolong(0)
+    this.#stopping.abort(reason)
+  }
+
+  #timeoutError() {
+    const why = this.#isInLine
+      ? `it stood in line behind ${CALLS_MAX} other calls`
+      : this.#lastError?.message ?? 'no answer'
+    const message = `no node served the call within its wait: ${why}`
+    const mayBeApplied = this.unsettledWrite || this.#wasEarlierCallUnsettled
+    return mayBeApplied ? new OutcomeUnknown(message) : new Unavailable(message)
   }
 }
 

@@ -4,7 +4,7 @@ import { checkCount, checked, QUEUE } from './arguments.js'
 import { randomName, utf8 } from './encoding.js'
 import { InvalidRequest, LeaseLost, refusedFor } from './errors.js'
 import { LEASE_SECONDS } from './limits.js'
-import { applyOnLease, take } from './operations.js'
+import { applyOnLease, closeTake, take } from './operations.js'
 import { mayPass, outlast, warn } from './outage.js'
 import { Partition } from './partition.js'
 import { after, pause, roundSeconds, serialiser } from './time.js'
@@ -55,12 +55,7 @@ export class Queue {
   async take(options) {
     checkCount('take', arguments, 1)
     const { wait = 0, limit, signal } = checked('take', options, ['wait', 'limit', 'signal'])
-    const until = after(wait)
-    const query = { lease: this.#lease, limit: this.#maxAttempts === 1 ? 1 : limit }
-    return outlast(
-      { until, signal, report: this.#report },
-      (signal) => this.#takeLive(query, until, signal),
-    )
+    return this.#take(limit, { until: after(wait), signal })
   }
 
   async *jobs(options) {
@@ -68,25 +63,26 @@ export class Queue {
     const { signal } = checked('jobs', options, ['signal'])
     const worker = new AbortController()
     signal?.addEventListener('abort', () => worker.abort(), { signal: worker.signal })
-    termination.add(termination.workers, worker)
     try {
       while (!termination.isPending && !signal?.aborted) {
-        const [job] = await this.take({ wait: Infinity, signal: worker.signal })
+        termination.add(worker)
+        const [job] = await this.#take(undefined, { until: Infinity, stop: worker.signal })
+        if (!job) return
+
         const done = new AbortController()
         Job.keep(job, done.signal)
-        termination.add(termination.jobs, job)
         try {
           yield job
         } finally {
           done.abort()
-          termination.remove(termination.jobs, job)
         }
       }
     } catch (error) {
       if (!worker.signal.aborted) throw error
+      if (error !== worker.signal.reason) this.#report(error)
     } finally {
       worker.abort()
-      termination.remove(termination.workers, worker)
+      termination.remove(worker)
     }
   }
 
@@ -107,7 +103,15 @@ export class Queue {
     return stats
   }
 
-  async #takeLive(query, until, signal) {
+  #take(limit, ends) {
+    const query = { lease: this.#lease, limit: this.#maxAttempts === 1 ? 1 : limit }
+    return outlast(
+      { ...ends, report: this.#report },
+      (wait) => this.#takeLive(query, ends.until, wait),
+    )
+  }
+
+  async #takeLive(query, until, wait) {
     const partition = this.#partition
     const parse = (entry) =>
       new Job(
@@ -117,18 +121,25 @@ export class Queue {
         entry.attempts >= this.#maxAttempts ? this.#deadLetter : undefined,
         this.#report,
       )
+    // A take that a stop had merely abandoned could cost a job an attempt.
+    const closeIfStopped = (error) => {
+      if (error !== wait.stopped.reason || wait.ended.aborted) throw error
+      const open = wait.unsettledWrite
+      return open ? closeTake(this.#caller, open, query, wait.ended, parse) : []
+    }
+
     // The first dead letter that could not be moved. It stays leased, and must not hide the jobs
     // behind it.
     let stuck
     for (;;) {
       const jobs = await take(this.#caller, partition.key, query, {
         until: stuck ? after(0) : until,
-        signal,
-      }, parse)
+        signal: wait.stopped,
+      }, parse).catch(closeIfStopped)
       const [job] = jobs
       if (stuck && (!job || job.name === stuck.name)) throw stuck.error
       if (!job || job.attempts <= this.#maxAttempts) return jobs
-      await moveJob(job, partition, this.#deadLetter, signal).catch((
+      await moveJob(job, partition, this.#deadLetter, wait.ended).catch((
         error,
       ) => (stuck ??= { name: job.name, error }))
     }
@@ -296,36 +307,31 @@ async function moveJob({ name, values, sortKey }, source, target, signal) {
 }
 
 /**
- * Defers the first SIGTERM until the running jobs have ended, unless the program handles that
- * signal itself. Idle workers stop at once.
+ * Defers the first SIGTERM until all workers have stopped, unless the program handles that signal
+ * itself.
  */
 const termination = {
   /** The `AbortController` of each loop over `jobs`. */
   workers: new Set(),
-  jobs: new Set(),
   isPending: false,
 
-  add(set, member) {
-    set.add(member)
+  add(worker) {
+    this.workers.add(worker)
     const isUnhandled = globalThis.process?.listenerCount?.('SIGTERM') === 0
-    if (isUnhandled && !this.isPending) process.once('SIGTERM', this.listener)
+    if (isUnhandled) process.once('SIGTERM', this.listener)
   },
 
-  remove(set, member) {
-    set.delete(member)
-    if (!this.workers.size) globalThis.process?.off?.('SIGTERM', this.listener)
-    this.raiseIfDue()
+  remove(worker) {
+    this.workers.delete(worker)
+    if (this.workers.size) return
+    globalThis.process?.off?.('SIGTERM', this.listener)
+    // Process 1 of a container survives this, and goes on after its loops.
+    if (this.isPending) process.kill(process.pid, 'SIGTERM')
   },
 
   listener() {
     if (process.listenerCount('SIGTERM')) return
     termination.isPending = true
     for (const worker of termination.workers) worker.abort()
-    termination.raiseIfDue()
-  },
-
-  /** Process 1 of a container survives this, and goes on after its loops. */
-  raiseIfDue() {
-    if (this.isPending && !this.jobs.size) process.kill(process.pid, 'SIGTERM')
   },
 }

@@ -22,6 +22,7 @@ import {
 /** @typedef {{ options: Options, control: string, naughtyKeys: string[], faults: Fault[], isBrowser: boolean }} Cluster */
 
 const RACERS = 4
+const PATIENT = { timeoutSeconds: 600, deadlineSeconds: 600 }
 
 /** What a test starts with: a new client, and a partition of its own. */
 class Fixture {
@@ -44,6 +45,11 @@ class Fixture {
   /** @param {string} path */
   async control(path) {
     return (await fetch(this.cluster.control + path, { method: 'POST' })).text()
+  }
+
+  /** @param {'writes' | 'pipelines'} what @param {string} endpoint */
+  async count(what, endpoint) {
+    return Number(await this.control(`/${what}/${new URL(endpoint).port}`))
   }
 
   /** @param {string[]} faults */
@@ -1037,6 +1043,52 @@ const waitingBehaviours = {
     throw new Error('the lease is not renewed')
   },
 
+  async stopped_worker_costs_no_attempt(fixture) {
+    const deadLetter = fixture.kv.partition(`${fixture.key}/dead`)
+    const options = { lease: 600, maxAttempts: 1, deadLetter }
+    /** @type {(key: string, endpoints: string, isDue: () => Promise<boolean>) => Promise<number[]>} */
+    const attemptsUntilStop = async (key, endpoints, isDue) => {
+      let interruption
+      const onInterruption = (/** @type {Error} */ error) => (interruption = error)
+      const items = fixture.open({ endpoints, ...PATIENT }).partition(key)
+      const stop = new AbortController()
+      const queue = new Queue(items, { ...options, onInterruption })
+      const jobs = collect(queue.jobs({ signal: stop.signal }))
+      while (!(await isDue())) await sleep(20)
+      stop.abort()
+
+      const attempts = (await jobs).map((job) => job.attempts)
+      if (interruption) throw interruption
+      return attempts
+    }
+
+    await answered(async () => {
+      const key = crypto.randomUUID()
+      const queue = new Queue(fixture.kv.partition(key), options)
+      const [holding, passing] = await fixture.faulty(['hold', 'pass'])
+      await queue.put('on its way')
+      const isLeased = async () => (await queue.stats()).leased === 1
+      equal(await attemptsUntilStop(key, holding, isLeased), [1])
+
+      const isWaiting = async () => (await fixture.count('writes', passing)) > 0
+      equal(await attemptsUntilStop(key, passing, isWaiting), [])
+      await queue.put('later')
+      equal((await queue.take({ wait: 60 })).map((job) => job.attempts), [1])
+    })
+  },
+
+  async unsent_claim_is_unavailable(fixture) {
+    const [endpoint] = await fixture.faulty(['gate+'])
+    const items = fixture.open({ endpoints: endpoint, ...PATIENT }).partition(fixture.key)
+    const burst = range(100).map((n) => items.set(`gated${n}`, ''))
+    const { message } = await fails(Unavailable, () => new Lock(items, 'lock').acquire({ wait: 0 }))
+    equal(message.includes('stood in line'), true)
+
+    await fixture.control(`/script/${new URL(endpoint).port}/pass`)
+    await Promise.all(burst)
+    equal((await items.get('lock')).exists, false)
+  },
+
   async lost_lease_is_reported(fixture) {
     /** @type {string[]} */
     const losses = []
@@ -1073,7 +1125,7 @@ const waitingBehaviours = {
     if (fixture.cluster.isBrowser) return
     const [endpoint] = await fixture.faulty(['gate+'])
     const { port } = new URL(endpoint)
-    const writes = async () => Number(await fixture.control(`/writes/${port}`))
+    const writes = () => fixture.count('writes', endpoint)
     const items = fixture.open({ endpoints: endpoint, timeoutSeconds: 600 }).partition(fixture.key)
     await new Queue(fixture.items).put('v')
     const [job] = await new Queue(items).take({ wait: 60 })
@@ -1262,8 +1314,8 @@ async function fails(type, action) {
 }
 
 /**
- * For a call that is to get no lock or job. It gives up ten seconds after its wait, and a busy
- * machine may stall the cluster for longer.
+ * Repeats a call that gives up some seconds after its wait or its stop, because a busy machine may
+ * stall the cluster for longer.
  * @template T @param {() => Promise<T>} call @returns {Promise<T>}
  */
 async function answered(call) {
@@ -1271,7 +1323,7 @@ async function answered(call) {
     try {
       return await call()
     } catch (error) {
-      if (!(error instanceof OutcomeUnknown)) throw error
+      if (!/within its wait/.test(`${error}`) && !(error instanceof OutcomeUnknown)) throw error
     }
   }
   return call()

@@ -77,9 +77,10 @@ test('SIGTERM ends the loop of an idle worker that survives it', ONLY_NODE, () =
   assert.equal(outputOf(IDLE_WORKER), 'ended')
 })
 
+const control = async (path) =>
+  (await fetch(env.TROUPE_TEST_CONTROL + path, { method: 'POST' })).text()
+
 test("the guide's certificate is accepted", ONLY_NODE, async () => {
-  const control = async (path) =>
-    (await fetch(env.TROUPE_TEST_CONTROL + path, { method: 'POST' })).text()
   const variables = {
     K2V_ENDPOINT: await control('/endpoint/tls'),
     NODE_EXTRA_CA_CERTS: await control('/certificate'),
