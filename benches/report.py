@@ -2,7 +2,7 @@
 """Measures the figures of the pages on performance and scale, and writes them there and into the README's plot.
 
 A section replaces the lines between `<!-- NAME -->` and `<!-- /NAME -->`. One that fails or cannot run leaves them as they
-are, and the others go on. The benchmarks' whole output is kept in target/report.
+are, and the others go on. A new section is appended to its page. The benchmarks' whole output is kept in target/report.
 """
 
 import argparse
@@ -10,6 +10,7 @@ import datetime
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -27,6 +28,7 @@ SIZES = {
     "seconds": (0.5, 0.05),
     "rounds": (3, 1),
     "partitions": (200, 10),
+    "nodes": ("3,6,9", "3,4"),
     "rest": (2, 0.1),
     "span": (1.5, 0.1),
     "idle": (30, 1),
@@ -79,16 +81,16 @@ def table(output, title):
     raise NoTable(title)
 
 
-def add_best_of_etcd(rates):
-    """Appends etcd's highest rate in each row, and the number of connections that reached it."""
-    titles = (re.fullmatch(r"etcd, (\d+) connections? /s", title) for title in rates.head)
-    connections = {at: title[1] for at, title in enumerate(titles) if title}
-    if not connections:
+def add_best(rates, variants, rate_title, variant_title):
+    """Appends each row's highest rate among the columns that match `variants`, and the number in that column's title."""
+    titles = (re.fullmatch(variants, title) for title in rates.head)
+    numbers = {at: title[1] for at, title in enumerate(titles) if title}
+    if not numbers:
         return
-    rates.head += ["etcd /s", "its connections"]
+    rates.head += [rate_title, variant_title]
     for row in rates.rows:
-        best = max(connections, key=lambda at: int(row[at] or 0))
-        row += [row[best], connections[best]]
+        best = max(numbers, key=lambda at: int(row[at] or 0))
+        row += [row[best], numbers[best] if row[best] else ""]
 
 
 class Section:
@@ -112,10 +114,19 @@ class Section:
         return [f"{datetime.date.today()}: {', '.join(versions)}; {generator} build of the load generator.\n{disk}. {ready}"]
 
     def one(self):
-        return [self.rates("--only read,insert,create,set,range,lone-insert")]
+        return self.rates("--only read,insert,create,set,range,lone-insert")
 
     def three(self):
-        return [self.rates("--only read,insert,create,set,range,lone-insert --cluster 3")]
+        return self.rates("--only read,insert,create,set,range,lone-insert --cluster 3")
+
+    def clients(self):
+        other = self.options.against_clients
+        against = f"--against-clients {shlex.quote(str(other))}" if other else ""
+        rates = table(self.gateway(f"--no-disk-probe --only clients {against}", rounds=5, span=1), "one process")
+        if other:
+            print(rates.only(*(title for title in rates.head if re.search("Troupe|other build", title))), end="\n\n")
+        fetch = ["fetch /s", "fetch µs", "µs ÷ fetch"]
+        return [rates.only("Troupe /s", "Troupe µs", "Redis /s", "Redis µs", "rate ÷ Redis", *fetch)]
 
     def sites(self):
         return [table(self.gateway("--no-disk-probe --only sites --others", rounds=2, rest=35), "round trips")]
@@ -159,11 +170,24 @@ class Section:
         nodes = "3" if self.options.smallest else "3,30,300"
         return [table(self.run([self.options.benchmarks["scale"], nodes]), "nodes")]
 
+    def growth(self):
+        output = self.gateway("--no-disk-probe --only scale-out --others", span=8, partitions=5000, rest=6)
+        return [table(output, "calls/s"), table(output, "share used")]
+
     def rates(self, arguments):
-        rates = table(self.gateway(f"--no-disk-probe --others {arguments}", rounds=7), "workload")
-        add_best_of_etcd(rates)
+        """A table of plain calls, and one of pipelined calls from the same rounds."""
+        rates = table(self.gateway(f"--no-disk-probe --others --pipelines 8,32,64 {arguments}", rounds=7), "workload")
+        add_best(rates, r"etcd, (\d+) connections? /s", "etcd /s", "its connections")
         garages = ["Garage, flushing /s", "Garage, no flush /s"]
-        return rates.only("Troupe /s", "p99 ms", *garages, "etcd /s", "its connections", "Redis /s")
+        plain = rates.only("Troupe /s", "p99 ms", *garages, "etcd /s", "its connections", "Redis /s")
+
+        troupe = ["Troupe, pipelined /s", "calls in a request"]
+        redis = ["Redis, pipelined /s", "commands in a write"]
+        add_best(rates, r"Troupe, pipelines of (\d+) /s", *troupe)
+        add_best(rates, r"Redis, pipelines of (\d+) /s", *redis)
+        pipelined = rates.only(*troupe, "etcd /s", *redis)
+        pipelined.rows = [row for row in pipelined.rows if row[1]]
+        return [plain, pipelined]
 
     def size(self, name):
         return SIZES[name][self.options.smallest]
@@ -171,7 +195,7 @@ class Section:
     def gateway(self, arguments, **in_report):
         """Runs the load generator. `in_report` replaces some of `SIZES`, except with `--smallest`."""
         sizes = {name: self.size(name) for name in SIZES} | ({} if self.options.smallest else in_report)
-        command = [self.options.benchmarks["gateway"], "--program", self.options.program, *arguments.split()]
+        command = [self.options.benchmarks["gateway"], "--program", self.options.program, *shlex.split(arguments)]
         return self.run(command + [f"--{name}={value}" for name, value in sizes.items()])
 
     def run(self, command):
@@ -191,8 +215,8 @@ class Section:
 
 
 # The page of each section.
-PAGES = dict.fromkeys(["setup", "one", "three", "sites", "transactions", "cold", "disk", "devices", "backups"], "performance.md")
-PAGES["scale"] = "scale.md"
+PAGES = dict.fromkeys(["setup", "one", "three", "clients", "sites", "transactions", "cold", "disk", "devices", "backups"], "performance.md")
+PAGES |= dict.fromkeys(["growth", "scale"], "scale.md")
 
 
 def parse_options():
@@ -205,6 +229,12 @@ def parse_options():
         metavar="FOLDER",
         help="the newest builds of the benchmarks `gateway` and `scale` in this folder, such as target/debug/deps",
     )
+    parser.add_argument(
+        "--against-clients",
+        type=Path,
+        metavar="FOLDER",
+        help="`clients` also measures the wheel and the tarball in this folder; that table is only printed",
+    )
     parser.add_argument("--smallest", action="store_true", help="a trial: its pages and its plot go to target/report")
     options = parser.parse_args()
     for name in options.sections:
@@ -213,7 +243,8 @@ def parse_options():
     options.build = f"profile `{options.program.resolve().parent.name}`" if options.program else "as packaged"
     options.program = options.program.resolve() if options.program else build_program()
     if options.benchmarks:
-        options.benchmarks = {name: newest(options.benchmarks, name) for name in ["gateway", "scale"]}
+        needed = {"scale" if name == "scale" else "gateway" for name in options.sections or PAGES}
+        options.benchmarks = {name: newest(options.benchmarks, name) for name in needed}
     else:
         options.benchmarks = build_benchmarks()
     return options
@@ -249,6 +280,17 @@ def origin(options):
     return f"{commit[0] if commit else version.strip()}, {options.build}, {machine}"
 
 
+def write_section(page, name, block):
+    start = f"<!-- {name} -->\n"
+    end = f"<!-- /{name} -->\n"
+    text = page.read_text()
+    if start not in text:
+        text += f"\n{start}{end}"
+    before, rest = text.split(start)
+    _, after = rest.split(end)
+    page.write_text(f"{before}{start}\n{block}\n\n{end}{after}")
+
+
 def measure(name, options, page):
     """Writes one section into the page. Returns lines for the summary, which begin with `FAILED` or `skipped`."""
     section = Section(name, options)
@@ -257,9 +299,7 @@ def measure(name, options, page):
         parts = getattr(section, name)()
         command = f"benches/report.py {'--smallest ' * options.smallest}{name}"
         block = "\n\n".join([*map(str, parts), f"*`{command}`: {origin(options)}.*"])
-        before, rest = page.read_text().split(f"<!-- {name} -->\n")
-        _, after = rest.split(f"<!-- /{name} -->\n")
-        page.write_text(f"{before}<!-- {name} -->\n\n{block}\n\n<!-- /{name} -->\n{after}")
+        write_section(page, name, block)
         print(block, end="\n\n", flush=True)
     except Exception as error:  # The other sections must go on, whatever has happened.
         failure = error

@@ -183,7 +183,7 @@ train() {
     compile "$host" -Cprofile-generate
     rm -rf "$staging/counts"
     LLVM_PROFILE_FILE=$staging/counts/%m.profraw cargo test --profile checked --locked --bench gateway -- \
-        --program "$compiled/troupe" --no-disk-probe --cluster 3 \
+        --program "$compiled/troupe" --no-disk-probe --cluster 3 --pipelines 32 \
         --only read,insert,create,set,random,batch,scatter,range,poll-item,poll-range,counter,queue,refill,backup \
         --seconds 0.5 --rounds 1 --partitions 200 --claimed 1000 --span 1 --rest 1 \
         --refill-items 20000 --backup-items 20000 --partition-items 100 >/dev/null

@@ -40,7 +40,7 @@ fresh_seeds() {
     PROPTEST_CASES=2000 cargo test --package troupe-store --lib journal::recovery
     PROPTEST_CASES=64 cargo test --workspace --test transport --test client
     program
-    cargo test --workspace --test blackbox model:: -- --include-ignored
+    cargo test --workspace --test blackbox -- --include-ignored model:: pipeline::random
 }
 
 searches=(cargo test --profile checked --package troupe-engine --package troupe-store)
@@ -121,7 +121,10 @@ benchmarks() {
     # The benchmark installs etcd, Redis and PostgreSQL itself, with apt.
     provide iproute2 || true
     provide_conda garage || true
-    benches/report.py --smallest --program "$programs/troupe" --benchmarks "$built/debug/deps" | tee "$scratch/report"
+    # These clients stand for older ones. Without them, the benchmark cannot package its own either, and says so.
+    { provide nodejs npm && client/package.sh "$scratch/older" python javascript; } || true
+    benches/report.py --smallest --program "$programs/troupe" --benchmarks "$built/debug/deps" \
+        --against-clients "$scratch/older" | tee "$scratch/report"
     while IFS= read -r why; do
         skip "the benchmark of ${why%%: *}" "${why#*: }"
     done < <(sed -n 's/^skipped: //p' "$scratch/report" | sort -u)

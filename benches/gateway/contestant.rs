@@ -19,9 +19,11 @@ const WRITES_GROWTH_MAX: usize = 4;
 const QUIET_LENGTHS_MAX: f64 = 6.0;
 
 pub(crate) struct Contestant<'s> {
-    pub(crate) name: &'static str,
+    pub(crate) name: String,
     pub(crate) server: &'s Server,
-    pub(crate) api: Api<'s>,
+    api: Api<'s>,
+    /// The calls in each request, if they are pipelined.
+    pipeline: Option<usize>,
 }
 
 #[derive(Clone, Copy)]
@@ -39,21 +41,40 @@ pub(crate) enum Api<'s> {
 
 /// One workload on one contestant in one round.
 pub(crate) struct Run {
+    /// A pipeline counts as its calls, but its latency is that of its last answer.
     pub(crate) load: Measured,
     /// Of all the server's processes, from the warm-up until the server is quiet again.
     pub(crate) processor: ProcessorTime,
 }
 
 impl<'s> Contestant<'s> {
-    pub(crate) fn of_node(name: &'static str, node: &'s Node) -> Contestant<'s> {
+    pub(crate) fn new(name: &str, server: &'s Server, api: Api<'s>) -> Contestant<'s> {
         Contestant {
-            name,
-            server: &node.server,
-            api: Api::K2v(node),
+            name: name.to_owned(),
+            server,
+            api,
+            pipeline: None,
         }
     }
 
+    pub(crate) fn of_node(name: &str, node: &'s Node) -> Contestant<'s> {
+        Contestant::new(name, &node.server, Api::K2v(node))
+    }
+
+    /// The same server with this many calls in each request, if it has pipelines. It gets fewer
+    /// connections, so that as many calls are under way.
+    pub(crate) fn pipelined(&self, calls: usize) -> Option<Contestant<'s>> {
+        matches!(self.api, Api::K2v(_) | Api::Redis).then(|| Contestant {
+            name: format!("{}, pipelines of {calls}", self.name),
+            pipeline: Some(calls),
+            ..*self
+        })
+    }
+
     pub(crate) fn runs(&self, workload: Workload) -> bool {
+        if self.pipeline.is_some() {
+            return matches!(workload, Workload::Read | Workload::Set);
+        }
         match self.api {
             Api::K2v(node) => {
                 !workload.is_conditional() || k2v::Client::new(node).knows_conditions()
@@ -66,10 +87,11 @@ impl<'s> Contestant<'s> {
         }
     }
 
-    /// Stores what a workload reads.
+    /// Stores what a workload reads. Pipelines read the items of their server's plain contestant.
     pub(crate) fn prepare(&self, workload: Workload, options: &Options) {
         let batches = workload.stored(options.partitions);
-        if !batches.is_empty() && !matches!(self.api, Api::Bare(_)) {
+        let has_own_items = self.pipeline.is_none() && !matches!(self.api, Api::Bare(_));
+        if has_own_items && !batches.is_empty() {
             send_all(
                 self.server.address,
                 self.protocol(),
@@ -84,11 +106,13 @@ impl<'s> Contestant<'s> {
 
     /// Measures the round after those in `earlier`.
     pub(crate) fn measure(&self, workload: Workload, earlier: &[Run], options: &Options) -> Run {
-        let round = earlier.len();
+        // Keys depend on the round, and contestants on one server must not write the same ones.
+        let round = earlier.len() + self.pipeline.unwrap_or(0) * options.rounds.get();
+        let calls = self.pipeline.unwrap_or(1);
         let mut load = Load {
             protocol: self.protocol(),
-            connections: workload.connections(),
-            body_bytes_min: workload.body_bytes_min(),
+            connections: workload.connections() / calls,
+            body_bytes_min: workload.body_bytes_min() * calls,
             ..options.load()
         };
         let mut order = workload.order();
@@ -102,10 +126,18 @@ impl<'s> Contestant<'s> {
         if let (Order::Once, Some(last)) = (order, earlier.last()) {
             count = count.min(WRITES_GROWTH_MAX * last.load.requests);
         }
-        let requests =
-            self.render((0..count).map(|n| workload.operation(options.partitions, round, n)));
+        let operations = (0..count.next_multiple_of(calls))
+            .map(|n| workload.operation(options.partitions, round, n));
+        let requests = match self.pipeline {
+            Some(calls) => self.render_pipelines(&operations.collect::<Vec<_>>(), calls),
+            None => self.render(operations),
+        };
+
         let (load, processor) = self.server.time(|| {
-            let measured = load.run(self.server.address, &requests, order);
+            let mut measured = load.run(self.server.address, &requests, order);
+            measured.requests *= calls;
+            measured.per_second *= calls as f64;
+
             // Deferred work, such as a checkpoint, counts for this server and must not slow the
             // next one.
             self.server.await_quiet(QUIET_LENGTHS_MAX * load.seconds);
@@ -119,11 +151,26 @@ impl<'s> Contestant<'s> {
     }
 
     fn protocol(&self) -> Protocol {
-        match self.api {
-            Api::K2v(_) | Api::Bare(_) | Api::Garage(_) => Protocol::Http,
-            Api::Etcd { channels } => Protocol::Grpc { channels },
-            Api::Redis => Protocol::Resp,
+        match (self.api, self.pipeline) {
+            (Api::K2v(_), Some(calls)) => Protocol::HttpPipeline { calls },
+            (Api::K2v(_) | Api::Bare(_) | Api::Garage(_), _) => Protocol::Http,
+            (Api::Etcd { channels }, _) => Protocol::Grpc { channels },
+            (Api::Redis, Some(calls)) => Protocol::RespPipeline { calls },
+            (Api::Redis, None) => Protocol::Resp,
         }
+    }
+
+    fn render_pipelines(&self, operations: &[Operation], calls: usize) -> Vec<Vec<u8>> {
+        let pipelines = operations.chunks(calls);
+        if let Api::K2v(node) = self.api {
+            let client = k2v::Client::new(node);
+            return pipelines.map(|one| client.pipeline(one, &VALUE)).collect();
+        }
+
+        let command = |operation| redis::request(operation, &VALUE);
+        pipelines
+            .map(|one| one.iter().flat_map(command).collect())
+            .collect()
     }
 
     fn render(&self, operations: impl Iterator<Item = Operation>) -> Vec<Vec<u8>> {

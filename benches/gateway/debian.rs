@@ -16,7 +16,7 @@ pub(crate) fn provide(package: &str, program: &str) -> bool {
     provided.is_ok()
 }
 
-fn install(package: &str, program: &str) -> Result<(), String> {
+pub(crate) fn install(package: &str, program: &str) -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("only root may run apt-get".to_owned());
     }
@@ -43,7 +43,7 @@ fn install(package: &str, program: &str) -> Result<(), String> {
 }
 
 /// What a command prints, or the last line of its error.
-fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
+pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new(program);
     command
         .args(arguments)

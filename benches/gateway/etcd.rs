@@ -46,24 +46,30 @@ const QUOTA_BYTES: u64 = 8 << 30;
 /// The pause between two looks at starting members.
 const START_PAUSE: Duration = Duration::from_millis(20);
 
-/// Starts a cluster below `folder`. The load goes to its leader, which is etcd's best case.
-pub(crate) fn start(members: usize, folder: &Path) -> Result<Server, String> {
+/// Starts a cluster below `folder`. The load goes to its leader, which is etcd's best case. Also
+/// returns the addresses of all members, in the order of their processes.
+pub(crate) fn start(
+    members: usize,
+    environment: &[(&str, &str)],
+    folder: &Path,
+) -> Result<(Server, Vec<SocketAddr>), String> {
     let addresses: Vec<_> = (0..members)
         .map(|_| (free_address(), free_address()))
         .collect();
-    let member = |at| Process::spawn(Command::new(PROGRAM).args(arguments(at, &addresses, folder)));
+    let clients: Vec<_> = addresses.iter().map(|(client, _)| *client).collect();
+    let member = |at| {
+        let mut command = Command::new(PROGRAM);
+        command.envs(environment.iter().copied());
+        Process::spawn(command.args(arguments(at, &addresses, folder)))
+    };
     let mut processes: Vec<Process> = (0..members).map(member).collect();
     let begun = Instant::now();
     while begun.elapsed() < PATIENCE {
         if let Some(status) = processes.iter_mut().find_map(Process::has_ended) {
             return Err(format!("it ended during its start, with {status}"));
         }
-        if let Some(leader) = addresses
-            .iter()
-            .map(|(client, _)| *client)
-            .find(|client| is_leader(*client))
-        {
-            return Ok(Server::of(leader, processes));
+        if let Some(leader) = clients.iter().copied().find(|client| is_leader(*client)) {
+            return Ok((Server::of(leader, processes), clients));
         }
         std::thread::sleep(START_PAUSE);
     }

@@ -37,8 +37,7 @@ impl Client {
                 self.render(self.insert(key, value).with("if-none-match", "*"), "*/*")
             }
             Operation::Set(Key { partition, sort }) => {
-                let ops = format!(r#""ops":[{{"sk":"{sort}","set":"{}"}}]"#, base64(value));
-                self.post_with_id(partition, "transact", &ops)
+                self.post_with_id(partition, "transact", &set_ops(sort, value))
             }
             Operation::Replace(key) => {
                 self.write(key);
@@ -74,6 +73,26 @@ impl Client {
         }
     }
 
+    /// A Pipeline of reads and `set`s.
+    pub(crate) fn pipeline(&self, operations: &[Operation], value: &[u8]) -> Vec<u8> {
+        let entry = |operation: &Operation| match operation {
+            Operation::Read(Key { partition, sort }) => {
+                format!(r#"{{"pk":"{partition}","sk":"{sort}"}}"#)
+            }
+            Operation::Set(Key { partition, sort }) => {
+                let transact = with_id(&set_ops(sort, value));
+                format!(r#"{{"pk":"{partition}","transact":{transact}}}"#)
+            }
+            _ => unreachable!("no other operation is pipelined"),
+        };
+        let entries = operations.iter().map(entry).collect::<Vec<_>>().join(",");
+        let request = self.node.request("POST", None, &[("pipeline", "")]);
+        self.render(
+            request.with_body(format!(r#"{{"entries":[{entries}]}}"#)),
+            "*/*",
+        )
+    }
+
     /// A batch request. `elements` is the content of its JSON list.
     pub(crate) fn on_bucket(&self, method: &str, elements: &str) -> Vec<u8> {
         self.render(
@@ -87,10 +106,7 @@ impl Client {
     /// A Transact or a Take with a new id. `fields` is the rest of its JSON object.
     pub(crate) fn post_with_id(&self, partition: &str, call: &str, fields: &str) -> Vec<u8> {
         let request = self.node.request("POST", Some(partition), &[(call, "")]);
-        self.render(
-            request.with_body(format!(r#"{{"id":"{}",{fields}}}"#, new_id())),
-            "application/json",
-        )
+        self.render(request.with_body(with_id(fields)), "application/json")
     }
 
     /// [`Operation::Create`] of [`VALUE`], with a new id.
@@ -163,6 +179,16 @@ pub(crate) fn store(node: &troupe_harness::Client, batches: impl Iterator<Item =
         Protocol::Http,
         batches.map(|batch| Client::of(node.clone()).request(&batch, &VALUE)),
     );
+}
+
+/// The field of a Transact that sets one item.
+fn set_ops(sort: &str, value: &[u8]) -> String {
+    format!(r#""ops":[{{"sk":"{sort}","set":"{}"}}]"#, base64(value))
+}
+
+/// A JSON object with a new id, and these other fields.
+fn with_id(fields: &str) -> String {
+    format!(r#"{{"id":"{}",{fields}}}"#, new_id())
 }
 
 fn new_id() -> String {

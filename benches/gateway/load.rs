@@ -82,14 +82,16 @@ pub(crate) struct Connection {
 }
 
 enum Link {
-    /// With the parser of its responses.
-    Own(TcpStream, fn(&[u8]) -> Option<Response<'_>>),
+    Own(TcpStream, Parser),
     Shared(Channel),
 }
 
+/// Returns `None` until the bytes hold a whole response.
+type Parser = Box<dyn Fn(&[u8]) -> Option<Response<'_>>>;
+
 /// Opens the connections of one load.
 struct Connector {
-    address: SocketAddr,
+    addresses: Vec<SocketAddr>,
     protocol: Protocol,
     channels: Vec<OnceCell<Channel>>,
 }
@@ -139,6 +141,15 @@ impl Load {
         address: SocketAddr,
         operation: &impl AsyncFn(&mut Connection) -> Result<(), Uncounted>,
     ) -> Measured {
+        self.drive_all(&[address], operation)
+    }
+
+    /// Like [`Load::drive`], with connections that go to the addresses in turn.
+    pub(crate) fn drive_all(
+        self,
+        addresses: &[SocketAddr],
+        operation: &impl AsyncFn(&mut Connection) -> Result<(), Uncounted>,
+    ) -> Measured {
         let begin = Instant::now() + Duration::from_secs_f64(self.warm_up_seconds);
         let end = begin + Duration::from_secs_f64(self.seconds);
         let (operations, latencies_micros, failures) = Default::default();
@@ -150,7 +161,7 @@ impl Load {
             failures,
         };
         runtime().block_on(async {
-            let connector = Connector::new(address, self.protocol);
+            let connector = Connector::new(addresses, self.protocol);
             let all = join_all((0..self.connections).map(async |number| {
                 if let Err(error) = self.repeat(&connector, number, operation, &tally).await {
                     tally.failures.borrow_mut().add(error.to_string());
@@ -235,7 +246,7 @@ pub(crate) fn ask(
     request: &[u8],
 ) -> Result<String, Uncounted> {
     runtime().block_on(async {
-        let mut connection = Connector::new(address, protocol)
+        let mut connection = Connector::new(&[address], protocol)
             .open(0)
             .await
             .map_err(Uncounted::Broken)?;
@@ -302,24 +313,33 @@ impl Connection {
 }
 
 impl Connector {
-    fn new(address: SocketAddr, protocol: Protocol) -> Connector {
+    fn new(addresses: &[SocketAddr], protocol: Protocol) -> Connector {
         let channels = match protocol {
             Protocol::Grpc { channels } => vec![OnceCell::new(); channels],
-            Protocol::Http | Protocol::Resp => Vec::new(),
+            _ => Vec::new(),
         };
         Connector {
-            address,
+            addresses: addresses.to_vec(),
             protocol,
             channels,
         }
     }
 
     async fn open(&self, number: usize) -> io::Result<Connection> {
+        let connect = || self.connect(number);
         let link = match self.protocol {
-            Protocol::Http => Link::Own(self.connect().await?, response::http),
-            Protocol::Resp => Link::Own(self.connect().await?, response::resp),
+            Protocol::Http => Link::Own(connect().await?, Box::new(response::http)),
+            Protocol::Resp => Link::Own(connect().await?, Box::new(response::resp)),
+            Protocol::HttpPipeline { calls } => Link::Own(
+                connect().await?,
+                Box::new(move |bytes| response::http_pipeline(bytes, calls)),
+            ),
+            Protocol::RespPipeline { calls } => Link::Own(
+                connect().await?,
+                Box::new(move |bytes| response::resp_pipeline(bytes, calls)),
+            ),
             Protocol::Grpc { channels } => {
-                let open = || async { self.connect().await.map(Channel::open) };
+                let open = || async { connect().await.map(Channel::open) };
                 let channel = self.channels[number % channels].get_or_try_init(open);
                 Link::Shared(channel.await?.clone())
             }
@@ -331,8 +351,8 @@ impl Connector {
         })
     }
 
-    async fn connect(&self) -> io::Result<TcpStream> {
-        let stream = TcpStream::connect(self.address).await?;
+    async fn connect(&self, number: usize) -> io::Result<TcpStream> {
+        let stream = TcpStream::connect(self.addresses[number % self.addresses.len()]).await?;
         stream.set_nodelay(true)?;
         Ok(stream)
     }
@@ -402,7 +422,7 @@ impl Tally {
     }
 }
 
-fn runtime() -> tokio::runtime::Runtime {
+pub(crate) fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -4,14 +4,15 @@
 //! server, drives both in turn over loopback with the same load generator, and prints tables.
 //! `-- --help` says what else it measures.
 //!
-//! `benches/report.py` runs it for `docs/design/performance.md`, and finds tables, columns and rows
-//! by their names.
+//! `benches/report.py` runs it for the pages on performance and scale, and finds tables, columns
+//! and rows by their names.
 
 mod absence;
 mod backup;
 mod bare;
 mod cgroup;
 mod cleanup;
+mod clients;
 mod cold;
 mod contestant;
 mod debian;
@@ -32,6 +33,7 @@ mod postgres;
 mod redis;
 mod refill;
 mod response;
+mod scale_out;
 mod server;
 mod shape;
 #[cfg(target_os = "linux")]
@@ -90,6 +92,14 @@ struct Options {
     /// them
     #[arg(long, value_name = "PATH")]
     against: Option<PathBuf>,
+    /// In `clients`, also measure the wheel and the tarball in this folder
+    #[arg(long, value_name = "FOLDER")]
+    against_clients: Option<PathBuf>,
+    /// Also measure `read` and `set` in pipelines of each of these lengths, on every Troupe and on
+    /// Redis; at most 64 calls are under way, as without pipelines
+    #[arg(long, value_name = "CALLS", value_delimiter = ',')]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=CONNECTIONS as u64))]
+    pipelines: Vec<usize>,
     /// Also measure a `garage` that is on the path and etcd, with as many nodes, and without
     /// `--cluster` Redis; as root, install the latter two with apt-get if they are missing
     #[arg(long = "others", conflicts_with_all = ["is_running", "stored"])]
@@ -112,11 +122,14 @@ struct Options {
     #[arg(long, value_name = "COUNT", default_value_t = 1000)]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(10..))]
     partitions: usize,
+    /// The sizes of the clusters in `scale-out`
+    #[arg(long, value_delimiter = ',', default_value = "3,6,9")]
+    nodes: Vec<NonZeroUsize>,
     /// Items that `footprint` stores
     #[arg(long, value_name = "ITEMS", default_value = "800000")]
     items: NonZeroUsize,
-    /// Seconds without load before `idle` and `footprint` measure, and that `idle` watches; the
-    /// default outlasts the wait for a checkpoint
+    /// Seconds without load before `idle`, `footprint` and `scale-out` measure, and that `idle`
+    /// watches; the default outlasts the wait for a checkpoint
     #[arg(long = "rest", value_name = "SECONDS", default_value_t = 12.0)]
     rest_seconds: f64,
     /// Seconds for which `sites` counts the bytes of an idle cluster, after `--rest`
@@ -128,7 +141,8 @@ struct Options {
     /// Jobs that stay leased during the second half of `queue`
     #[arg(long, value_name = "JOBS", default_value_t = 50_000)]
     claimed: usize,
-    /// Seconds of one measurement of `cold` and `users`, which have no rounds
+    /// Seconds of one measurement of `cold`, `scale-out` and `users`, which have no rounds, and of
+    /// a warm-up in `clients`
     #[arg(long = "span", value_name = "SECONDS", default_value_t = 5.0)]
     span_seconds: f64,
     /// Memory of a cold server in `cold`, with its page cache
@@ -168,6 +182,9 @@ struct Options {
     /// Be the bare server, and write its port here
     #[arg(long, value_name = "FILE", hide = true)]
     bare_server: Option<PathBuf>,
+    /// Be the application of `clients` in Rust, with these arguments
+    #[arg(long, num_args = 3, hide = true)]
+    application: Option<Vec<String>>,
     /// Cargo passes this to every benchmark
     #[arg(long = "bench", hide = true)]
     _is_benchmark: bool,
@@ -242,6 +259,14 @@ fn workloads() -> PossibleValuesParser {
              with a cluster, only if named",
         ),
         (
+            clients::NAME,
+            "What one application process gets from each client, beside Redis's; needs pip and npm; only if named",
+        ),
+        (
+            scale_out::NAME,
+            "Growing clusters whose nodes each get the same share of a core; needs root; only if named",
+        ),
+        (
             cold::NAME,
             "A single node whose store is larger than its memory; only if named",
         ),
@@ -283,6 +308,9 @@ fn main() {
     if let Some(port_file) = &options.bare_server {
         return bare::serve(port_file);
     }
+    if let Some(arguments) = &options.application {
+        return clients::rust::serve(arguments).expect("the application runs");
+    }
     // The folder outlives every server, also when a panic unwinds.
     let folder = tempfile::tempdir().expect("a temporary folder").keep();
     let _removal = Cleanup::of(r#"rm -rf --one-file-system "$1""#, &folder);
@@ -294,11 +322,13 @@ fn main() {
     let apart = [
         absence::NAME,
         backup::NAME,
+        clients::NAME,
         cold::NAME,
         footprint::NAME,
         polls::NAME,
         postgres::NAME,
         refill::NAME,
+        scale_out::NAME,
         SITES,
         users::NAME,
     ];
@@ -315,6 +345,12 @@ fn main() {
     }
     if includes(footprint::NAME) {
         footprint::print(&options);
+    }
+    if options.names(clients::NAME) {
+        clients::print(&options, &folder);
+    }
+    if options.names(scale_out::NAME) {
+        scale_out::print(&options, &folder);
     }
     if options.names(cold::NAME) {
         cold::print(&options);
@@ -385,11 +421,7 @@ fn compare(options: &Options, folder: &Path) {
 
     let mut contestants = vec![
         Contestant::of_node("Troupe", &own),
-        Contestant {
-            name: "bare actix-web",
-            server: &bare,
-            api: Api::Bare(&own),
-        },
+        Contestant::new("bare actix-web", &bare, Api::Bare(&own)),
     ];
     contestants.extend(
         nodes
@@ -400,6 +432,12 @@ fn compare(options: &Options, folder: &Path) {
     if options.includes(idle::NAME) {
         idle::print(options, &contestants);
     }
+
+    let mut pipelined = Vec::new();
+    for &calls in &options.pipelines {
+        pipelined.extend(contestants.iter().filter_map(|one| one.pipelined(calls)));
+    }
+    contestants.extend(pipelined);
     table::print(options, &contestants);
     if options.includes(deletions::NAME) {
         deletions::print(options, &own);

@@ -18,7 +18,8 @@ impl Others {
     pub(crate) fn start(options: &Options, folder: &Path) -> Others {
         let nodes = options.cluster.map_or(1, NonZeroUsize::get);
         let etcd = debian::provide(etcd::PACKAGE, etcd::PROGRAM)
-            .then(|| etcd::start(nodes, &folder.join("etcd")).expect("etcd starts"));
+            .then(|| etcd::start(nodes, &[], &folder.join("etcd")).expect("etcd starts"))
+            .map(|(server, _)| server);
 
         // Redis acknowledges a write before its replicas have it, so its cluster is no comparison.
         let has_redis = options.is_single() && debian::provide(redis::PACKAGE, redis::PROGRAM);
@@ -39,7 +40,7 @@ impl Others {
 
     pub(crate) fn contestants(&self) -> Vec<Contestant<'_>> {
         let mut contestants = Vec::new();
-        let mut add = |name, server, api| contestants.push(Contestant { name, server, api });
+        let mut add = |name, server, api| contestants.push(Contestant::new(name, server, api));
         for (name, node) in &self.garages {
             add(*name, &node.server, Api::Garage(node));
         }

@@ -7,6 +7,14 @@ pub(crate) enum Protocol {
     Http,
     /// Redis' protocol.
     Resp,
+    /// Troupe's Pipeline call, with this many entries.
+    HttpPipeline {
+        calls: usize,
+    },
+    /// This many of Redis' commands in one write.
+    RespPipeline {
+        calls: usize,
+    },
     /// The calls of a load are spread over this many TCP connections.
     Grpc {
         channels: usize,
@@ -53,12 +61,34 @@ pub(crate) fn http(bytes: &[u8]) -> Option<Response<'_>> {
 pub(crate) fn resp(bytes: &[u8]) -> Option<Response<'_>> {
     after_value(bytes)?;
     let (head, body) = split_after(bytes, b"\r\n")?;
-    // `$-1` is the answer to a read of a missing key, and to a refused `SET NX`.
     Some(Response {
         head,
         body,
-        is_success: !head.starts_with('-') && !head.starts_with("$-1"),
+        is_success: is_resp_success(bytes),
     })
+}
+
+/// Like [`http`]. A pipeline is a success only if each of its entries is.
+pub(crate) fn http_pipeline(bytes: &[u8], calls: usize) -> Option<Response<'_>> {
+    let mut response = http(bytes)?;
+    response.is_success &= memmem::find_iter(response.body, br#""status":200"#).count() == calls;
+    Some(response)
+}
+
+/// Like [`resp`], for the answers to several commands. It is a success only if each of them is.
+pub(crate) fn resp_pipeline(bytes: &[u8], calls: usize) -> Option<Response<'_>> {
+    let mut response = resp(bytes)?;
+    let mut rest = bytes;
+    for _ in 0..calls {
+        response.is_success &= is_resp_success(rest);
+        rest = after_value(rest)?;
+    }
+    Some(response)
+}
+
+/// `$-1` is the answer to a read of a missing key, and to a refused `SET NX`.
+fn is_resp_success(value: &[u8]) -> bool {
+    !value.starts_with(b"-") && !value.starts_with(b"$-1")
 }
 
 /// The bytes after the first RESP value.

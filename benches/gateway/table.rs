@@ -40,7 +40,7 @@ pub(crate) fn print(options: &Options, contestants: &[Contestant<'_>]) {
         }
     }
     println!(
-        "\nRates and µs of processor time count requests, but items for `batch` and `scatter`.\n"
+        "\nRates and µs of processor time count calls, but items for `batch` and `scatter`.\n"
     );
     if options.shows_threads {
         println!("| workload | Troupe's processor time by thread |\n|---|---|\n{threads}");
