@@ -52,7 +52,17 @@ javascript_client() {
     for page in docs/how-to/clients.md client/javascript/README.md; do
         try_examples "$page" mjs node
     done
-    suites+=("node --test --test-reporter=dot $tests/*.test.js")
+    suites+=(
+        "node --test --test-reporter=dot $tests/*.test.js"
+        "NODE_OPTIONS='--import ./$tests/with-fetch.js' node --test --test-reporter=dot $tests/*.test.js"
+        "TROUPE_TEST_PIPELINED=1 node --test --test-reporter=dot $tests/behaviours.test.js"
+    )
+    if provide esbuild; then
+        # This fails if the client imports a module of Node.js.
+        esbuild --bundle --platform=browser --outdir=bundled --log-level=warning node_modules/troupe-k2v/{*,adapters/*}.js
+    else
+        skip "the JavaScript client in a bundler" "apt cannot install esbuild"
+    fi
     if provide node-keyv; then
         suites+=("node --test --test-reporter=dot $tests/adapters.js")
     else

@@ -61,6 +61,12 @@ export interface BucketOptions {
   deadlineSeconds?: number
   /** Returns the W3C trace context of a call, for the nodes' logs. */
   traceparent?: () => string | undefined
+  /**
+   * Whether the small reads and transactions of one turn of the event loop share a request: true
+   * unless given. Turn it off behind a proxy that holds answers back, and in a runtime whose
+   * requests must not share I/O.
+   */
+  pipelining?: boolean
 }
 
 /**

@@ -1,6 +1,5 @@
 // @ts-self-types="./troupe-k2v.d.ts"
-// A client for the K2V API of Troupe, on fetch and Web Crypto. troupe-k2v.d.ts documents everything
-// that is exported.
+// A client for the K2V API of Troupe. troupe-k2v.d.ts documents everything that is exported.
 
 export { DELETE, NEVER } from './src/arguments.js'
 export { Bucket } from './src/bucket.js'

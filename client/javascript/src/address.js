@@ -52,9 +52,9 @@ export function checkAgreement(named, endpoints, bucket) {
 
 export function parseEndpoint(text) {
   try {
-    const { protocol, origin, host, href } = new URL(text)
+    const { protocol, origin, host, hostname, port, href } = new URL(text)
     if (/^https?:$/.test(protocol) && href === `${origin}/`) {
-      return { protocol, origin, host, answeredAt: -Infinity, hasAnswered: false }
+      return { protocol, origin, host, hostname, port, answeredAt: -Infinity, hasAnswered: false }
     }
   } catch {
     // Refused below.

@@ -50,6 +50,7 @@ export const BUCKET = [
   'timeoutSeconds',
   'deadlineSeconds',
   'traceparent',
+  'pipelining',
 ]
 export const LIMITS = ['requestsPerSecond', 'bytesPerSecond', 'storedBytes']
 
@@ -145,6 +146,7 @@ const OPTIONS = {
   onInterruption: FUNCTION,
   pageSize: COUNT,
   partitionKey: NAME,
+  pipelining: BOOLEAN,
   prefix: { ...STRING, narrows: true },
   prune: BOOLEAN,
   read: { ...BOOLEAN, narrows: true },

@@ -1,6 +1,7 @@
 // When a failed call is tried again, and for how long.
 
 import {
+  CONNECT_TIMEOUT,
   FOREIGN,
   IDENTIFIED_WRITE,
   lost,
@@ -81,7 +82,7 @@ export class Attempts {
     const awaitsCluster = safety === IDENTIFIED_WRITE && knowsCluster &&
       error.code !== 'TooManyWaits'
     // Node.js takes 10 s to give up a connection. Five times that is too long for a wrong address.
-    const isUnreachable = !knowsCluster && error.cause?.cause?.code === 'UND_ERR_CONNECT_TIMEOUT'
+    const isUnreachable = !knowsCluster && error.cause?.cause?.code === CONNECT_TIMEOUT
     const hasAttempts = this.count < ATTEMPTS_MAX && !isUnreachable
     const isSpent = !hasAttempts && !this.#isPending && !awaitsCluster
     // A later refusal does not undo an attempt that may have been applied.

@@ -20,9 +20,9 @@ import { READ, REPEATABLE_WRITE, search } from './call.js'
 import { Caller } from './caller.js'
 import { hex, jsonBytes, toBase64, utf8 } from './encoding.js'
 import { InvalidRequest } from './errors.js'
+import { hmac, hmacKey } from './hashes.js'
 import { batchEntry, paginate, write } from './operations.js'
 import { Partition } from './partition.js'
-import { hmac } from './signer.js'
 import { Item } from './values.js'
 import { follow } from './watch.js'
 
@@ -187,7 +187,8 @@ export class Bucket {
       '=',
       '',
     )
-    const secret = await hmac(utf8(secretAccessKey), `troupe-delegation-v1\n${sessionToken}`)
+    const key = await hmacKey(utf8(secretAccessKey))
+    const secret = await hmac(key, `troupe-delegation-v1\n${sessionToken}`)
     return { accessKeyId, secretAccessKey: hex(secret), sessionToken }
   }
 
@@ -197,7 +198,7 @@ export class Bucket {
     if (!isName(prefix)) {
       throw new InvalidRequest(`revoke takes a prefix that is not empty, not ${describe(prefix)}`)
     }
-    const body = jsonBytes({ prefix, now: this.#caller.now().getTime() })
+    const body = JSON.stringify({ prefix, now: this.#caller.now().getTime() })
     await this.#caller.call({
       method: 'POST',
       safety: REPEATABLE_WRITE,

@@ -1,8 +1,8 @@
 // A call is a plain object that describes one request. Its `safety` decides whether it is repeated,
-// and which error an answer becomes.
+// and which error an answer becomes. Its `body` is text.
 
 import { isName } from './arguments.js'
-import { jsonBytes } from './encoding.js'
+import { utf8Length } from './encoding.js'
 import {
   Denied,
   InvalidRequest,
@@ -42,6 +42,9 @@ export const RECORDED_REFUSALS = [
 /** The code of an answer that is not a node's, but that of a proxy or a captive portal. */
 export const FOREIGN = 'InvalidResponse'
 
+/** The code of a connection that Node.js has given up, as its `fetch` names it. */
+export const CONNECT_TIMEOUT = 'UND_ERR_CONNECT_TIMEOUT'
+
 /** The refusals that new temporary credentials cure. */
 export const ENDED_CREDENTIALS = ['ExpiredToken', 'RevokedToken']
 
@@ -51,15 +54,20 @@ export function identified(withId) {
 }
 
 export function search(queries, signal) {
-  return { method: 'POST', safety: READ, query: { search: '' }, body: jsonBytes(queries), signal }
+  return {
+    method: 'POST',
+    safety: READ,
+    query: { search: '' },
+    body: JSON.stringify(queries),
+    signal,
+  }
 }
 
 /**
- * How long a call's body may take to reach a node. `fetch` and the buffers on the way hide its
- * progress.
+ * How long a call's body may take to reach a node. The buffers on the way hide its progress.
  */
 export function uploadMs({ body }) {
-  return Math.floor((body?.length ?? 0) / UPLOAD_BYTES_PER_SECOND_MIN) * 1000
+  return body ? Math.floor(utf8Length(body) / UPLOAD_BYTES_PER_SECOND_MIN) * 1000 : 0
 }
 
 /**
@@ -94,11 +102,13 @@ export function parsing(call, parse) {
     return parse()
   } catch (cause) {
     if (cause instanceof K2VError) throw cause
-    throw lost(call, `the answer is not what a Troupe node sends: ${cause.message}`, {
-      code: FOREIGN,
-      cause,
-    })
+    throw malformed(call, cause)
   }
+}
+
+export function malformed(call, cause) {
+  const message = `the answer is not what a Troupe node sends: ${cause.message}`
+  return lost(call, message, { code: FOREIGN, cause })
 }
 
 export function refusal(call, { status, headers, text }) {

@@ -17,6 +17,7 @@ import {
 import { percentEncode, randomName } from './encoding.js'
 import { Denied, InvalidRequest, isTransient, K2VError, Unavailable } from './errors.js'
 import { Exchange } from './exchange.js'
+import { EMPTY_SHA256, sha256 } from './hashes.js'
 import {
   BACKOFF_MS,
   CLOCK_SKEW_MAX_MS,
@@ -32,7 +33,8 @@ import {
 } from './limits.js'
 import { Line } from './line.js'
 import { waits } from './outage.js'
-import { canonicalQuery, sha256, Signer } from './signer.js'
+import { Pipeliner } from './pipeline.js'
+import { canonicalQuery, Signer } from './signer.js'
 import { backoff, pause, within } from './time.js'
 
 /**
@@ -44,7 +46,10 @@ export class Caller {
   #endpoints
   #current
   #source
+  /** The promise of the function's credentials. */
   #credentials
+  /** The credentials, unless a call must wait for them. */
+  #atHand
   #region
   #timeoutMs
   #deadlineSeconds
@@ -58,6 +63,8 @@ export class Caller {
   #line = new Line()
   /** For calls that renew or end a lease, which could run out behind a burst of other calls. */
   #leaseLine = new Line()
+  /** For each endpoint, unless pipelining is off. */
+  #pipeliners = new Map()
   #surveyedAt
   #surveyPauseMs = SILENCE_MAX_MS
 
@@ -65,16 +72,24 @@ export class Caller {
     bucket,
     endpoints,
     credentials,
-    { region, timeoutSeconds, deadlineSeconds, traceparent },
+    { region, timeoutSeconds, deadlineSeconds, traceparent, pipelining = true },
   ) {
     this.#bucket = bucket
     this.#endpoints = endpoints
     this.#current = endpoints[0]
     this.#source = credentials
+    if (typeof credentials !== 'function') this.#atHand = credentials
     this.#region = region ?? 'garage'
     this.#timeoutMs = Math.ceil((timeoutSeconds ?? TIMEOUT_SECONDS) * 1000)
     this.#deadlineSeconds = deadlineSeconds ?? DEADLINE_SECONDS.usual
     this.#traceparent = traceparent
+
+    for (const endpoint of pipelining ? endpoints : []) {
+      // Each call waits for credentials alone, within its own time.
+      const prepare = async (call, timeoutMs) =>
+        this.#atHand && this.#prepare(endpoint, call, timeoutMs)
+      this.#pipeliners.set(endpoint, new Pipeliner(prepare, (headers) => this.#noteNode(headers)))
+    }
   }
 
   /**
@@ -84,16 +99,20 @@ export class Caller {
    * A copy would wait anew, so the caller asks for the rest of its time instead.
    */
   call(call, parse) {
-    return this.#inLine(
-      call,
-      (endpoint, request, timeoutMs) => this.#attempt(endpoint, request, timeoutMs, parse),
-    )
+    return this.#inLine(call, async (endpoint, attempts) => {
+      // Repetitions travel alone, so a fault that only pipelines meet costs a call one attempt.
+      const pipeliner = !attempts.count && mayBePipelined(call) && this.#pipeliners.get(endpoint)
+      const shared = pipeliner && await pipeliner.send(call, attempts.timeoutMs())
+      const answer = shared || await this.#askAlone(endpoint, call, attempts.timeoutMs())
+      return this.#resultOf(call, answer, parse)
+    })
   }
 
   /** Makes a call, and returns its `Exchange` with the body unread. */
   openStream(call) {
-    return this.#inLine(call, async (endpoint, request) => {
-      const exchange = await this.#send(endpoint, request, WATCH_SILENCE_MAX_MS)
+    return this.#inLine(call, async (endpoint) => {
+      const exchange = await this.#prepare(endpoint, call, WATCH_SILENCE_MAX_MS)
+      await exchange.send()
       const { ok, headers } = exchange.response
       if (!ok) throw inAnswer(exchange.response, this.#refusal(call, await exchange.answer()))
       if (!headers.get('content-type')?.startsWith('text/event-stream')) {
@@ -125,8 +144,10 @@ export class Caller {
 
   /** Makes the next call ask the function for credentials again. False if there is none. */
   dropCredentials() {
+    if (typeof this.#source !== 'function') return false
     this.#credentials = undefined
-    return typeof this.#source === 'function'
+    this.#atHand = undefined
+    return true
   }
 
   /** The present time, or the nodes' if this machine's clock was found wrong. */
@@ -139,7 +160,7 @@ export class Caller {
    * `timeoutMs`.
    */
   async credentials(timeoutMs = this.#timeoutMs, signal = undefined) {
-    if (typeof this.#source !== 'function') return this.#source
+    if (this.#atHand) return this.#atHand
     const provide = async (signal) => {
       const credentials = await this.#source({ signal })
       if (isCredentials(credentials)) return credentials
@@ -152,15 +173,18 @@ export class Caller {
       throw cause
     })
     const shared = this.#credentials
-    return within(timeoutMs, signal, () => shared).catch((cause) => {
+    const credentials = await within(timeoutMs, signal, () => shared).catch((cause) => {
       signal?.throwIfAborted()
       throw cause instanceof Denied
         ? cause
         : new Unavailable(`there are no credentials: ${cause}`, { code: 'NoCredentials', cause })
     })
+    if (this.#credentials === shared) this.#atHand = credentials
+    return credentials
   }
 
   async presign(method, partitionKey, sortKey, seconds) {
+    checkPartitionKey(partitionKey)
     const { origin, host } = this.#current
     const path = this.#path(partitionKey)
     const signer = new Signer(await this.credentials(), this.#region, this.now())
@@ -170,26 +194,34 @@ export class Caller {
   }
 
   async #inLine(call, attempt) {
+    checkPartitionKey(call.partitionKey)
     // Before the first `await`, after which a browser has lost the caller's context.
-    call.traceparent = this.#traceparent?.()
+    const traceparent = this.#traceparent?.()
+    if (isName(traceparent) && isPrintable(traceparent)) call.traceparent = traceparent
     const wait = waits.get(call.signal)
     wait?.noteCall(call)
+    call.signal?.throwIfAborted()
 
     const line = this.#lineOf(call)
-    const queuedAt = performance.now()
-    const hasWaited = await line?.enter(call, { signal: call.signal })
-    wait?.noteAdmission()
     try {
-      // Otherwise the line would grow throughout an outage, and send stale writes after it.
-      const silenceMs = performance.now() - Math.max(queuedAt, this.#servedAt)
-      if (hasWaited && silenceMs > this.#deadlineMs(call)) {
-        throw new Unavailable('nothing was sent: no node has answered the calls before this one')
-      }
+      if (line && !line.tryEnter(call)) await this.#awaitAdmission(line, call)
+      wait?.noteAdmission()
       const result = await this.#repeat(call, attempt, wait)
       wait?.noteOutcome()
       return result
     } finally {
       line?.leave(call)
+    }
+  }
+
+  async #awaitAdmission(line, call) {
+    const queuedAt = performance.now()
+    await line.enter(call, { signal: call.signal })
+
+    // Otherwise the line would grow throughout an outage, and send stale writes after it.
+    const silenceMs = performance.now() - Math.max(queuedAt, this.#servedAt)
+    if (silenceMs > this.#deadlineMs(call)) {
+      throw new Unavailable('nothing was sent: no node has answered the calls before this one')
     }
   }
 
@@ -206,7 +238,7 @@ export class Caller {
   /** Gives the call a new request id, if it takes one. */
   #identify(call) {
     if (!call.withId) return
-    call.id = `${this.now().getTime()}-${randomName()}`
+    call.id = `${Math.floor(Date.now() + this.#clockOffsetMs)}-${randomName()}`
     Object.assign(call, call.withId(call.id))
   }
 
@@ -217,7 +249,7 @@ export class Caller {
     const deadlineMs = this.#deadlineMs(call)
     const attempts = new Attempts(call, this.#timeoutMs, deadlineMs)
     wait?.prolong(uploadMs(call))
-    await this.#survey(call.signal)
+    if (this.#isSurveyDue()) await this.#survey(call.signal)
 
     for (;;) {
       let endpoint = this.#current
@@ -227,11 +259,11 @@ export class Caller {
         call.staysUntil = performance.now() + uploadMs(call)
       }
       try {
-        await this.credentials(attempts.allow(this.#timeoutMs), call.signal)
+        if (!this.#atHand) await this.credentials(attempts.allow(this.#timeoutMs), call.signal)
         if (!isMovable(call) && this.#isSilent(endpoint, SILENCE_MAX_MS)) {
           endpoint = await this.#findAnswering(endpoint, call.signal)
         }
-        return await attempt(endpoint, call, attempts.timeoutMs())
+        return await attempt(endpoint, attempts)
       } catch (error) {
         if (!(error instanceof K2VError) || error === call.signal?.reason) throw error
         wait?.noteFailure(error)
@@ -274,12 +306,21 @@ export class Caller {
     }
   }
 
-  async #attempt(endpoint, call, timeoutMs, parse) {
-    const exchange = await this.#send(endpoint, call, timeoutMs)
+  async #askAlone(endpoint, call, timeoutMs) {
+    const exchange = await this.#prepare(endpoint, call, timeoutMs)
+    waits.get(call.signal)?.noteAttempt(exchange)
+    await exchange.send()
     try {
-      const answer = await exchange.answer()
+      return await exchange.answer()
+    } catch (error) {
+      throw error === call.signal?.reason ? error : inAnswer(exchange.response, error)
+    }
+  }
+
+  #resultOf(call, answer, parse) {
+    try {
       const isMissingItem = call.safety === READ && answer.status === 404 &&
-        answer.headers.has(TOKEN)
+        answer.headers.get(TOKEN)
       if (!answer.ok && !isMissingItem && !(call.waitMs && answer.status === 304)) {
         throw this.#refusal(call, answer)
       }
@@ -287,7 +328,7 @@ export class Caller {
       this.#noteNode(answer.headers)
       return result
     } catch (error) {
-      throw error === call.signal?.reason ? error : inAnswer(exchange.response, error)
+      throw inAnswer(answer, error)
     }
   }
 
@@ -301,7 +342,8 @@ export class Caller {
   #noteNode(headers) {
     this.#servedAt = performance.now()
     this.#knowsCluster = true
-    const skew = Date.parse(headers.get('date')) - this.now()
+    const date = headers.get('date')
+    const skew = date ? Date.parse(date) - this.now() : 0
     if (Math.abs(skew) > CLOCK_SKEW_MAX_MS) this.#clockOffsetMs += skew
   }
 
@@ -331,12 +373,14 @@ export class Caller {
     return (this.#current = winner)
   }
 
-  /** Now and then, moves to the nearest endpoint. */
-  async #survey(signal) {
+  #isSurveyDue() {
+    if (this.#endpoints.length === 1) return false
     this.#surveyedAt ??= performance.now()
-    const isDue = performance.now() >= this.#surveyedAt + this.#surveyPauseMs
-    if (this.#endpoints.length === 1 || !isDue) return
+    return performance.now() >= this.#surveyedAt + this.#surveyPauseMs
+  }
 
+  /** Moves to the nearest endpoint. */
+  async #survey(signal) {
     this.#surveyedAt = performance.now()
     this.#surveyPauseMs = Math.min(this.#surveyPauseMs * 2, SURVEY_PAUSE_MAX_MS)
     this.#current = await this.#race(this.#endpoints, HEAD_START_MS.nearest, signal).catch(() =>
@@ -351,19 +395,18 @@ export class Caller {
   async #race(endpoints, headStartMs, callerSignal) {
     const over = new AbortController()
     const probe = { ...search([], over.signal), isProbe: true }
+    const timeoutMs = Math.min(this.#timeoutMs, PROBE_TIMEOUT_MS)
     const ask = async (endpoint) => {
-      await this.#attempt(
-        endpoint,
-        probe,
-        Math.min(this.#timeoutMs, PROBE_TIMEOUT_MS),
-        ({ text }) => [...JSON.parse(text)],
-      ).catch((error) => {
+      try {
+        const answer = await this.#askAlone(endpoint, probe, timeoutMs)
+        this.#resultOf(probe, answer, ({ text }) => [...JSON.parse(text)])
+      } catch (error) {
         // A refusal also proves that the endpoint is up.
-        if (error?.status && !isTransient(error)) return
+        if (error?.status && !isTransient(error)) return endpoint
         // Bytes have arrived, but a plain write must not take them for a sign of health.
         if (error?.status || error?.code === FOREIGN) endpoint.answeredAt = -Infinity
         throw error
-      })
+      }
       return endpoint
     }
 
@@ -385,55 +428,46 @@ export class Caller {
     }
   }
 
-  async #send(endpoint, call, timeoutMs) {
+  /** Signs a call, and returns its unsent `Exchange`. */
+  async #prepare(endpoint, call, timeoutMs) {
     const path = this.#path(call.partitionKey)
     const query = Object.entries(call.query).filter(([, value]) => value != null)
-    const bodyHash = await sha256(call.body ?? new Uint8Array())
     const signer = new Signer(
       await this.credentials(Math.min(timeoutMs, this.#timeoutMs), call.signal),
       this.#region,
       this.now(),
     )
+    const bodyHash = call.body ? await sha256(call.body) : EMPTY_SHA256
     const unsigned = { ...call.headers, host: endpoint.host, 'x-amz-content-sha256': bodyHash }
-    // `fetch` sets the host itself.
-    const { host: _, ...headers } = await signer.headers(
-      call.method,
-      path,
-      query,
-      unsigned,
-      bodyHash,
-    )
+    const headers = await signer.headers(call.method, path, query, unsigned, bodyHash)
     if (!Object.values(headers).every(isPrintable)) {
       throw new InvalidRequest(
         'the region, the access key id and the session token must be printable ASCII',
       )
     }
     // Not signed, because proxies that take part in a trace rewrite it.
-    if (isName(call.traceparent) && isPrintable(call.traceparent)) {
-      headers.traceparent = call.traceparent
-    }
+    if (call.traceparent) headers.traceparent = call.traceparent
 
-    const exchange = new Exchange(
-      endpoint,
-      call,
-      timeoutMs,
-      isMovable(call) && !call.isProbe && (() => this.#isFrozen(endpoint, call)),
-    )
-    waits.get(call.signal)?.noteAttempt(exchange)
-    await exchange.send(
-      `${endpoint.origin}${path}${query.length ? '?' : ''}${canonicalQuery(query)}`,
-      headers,
-    )
-    return exchange
+    const target = query.length ? `${path}?${canonicalQuery(query)}` : path
+    const mayMove = this.#endpoints.length > 1 && isMovable(call) && !call.isProbe
+    const isFrozen = mayMove && (() => this.#isFrozen(endpoint, call))
+    return new Exchange(endpoint, call, { target, headers, timeoutMs, isFrozen })
   }
 
   #path(partitionKey) {
-    if (partitionKey === '.' || partitionKey === '..') {
-      const why =
-        `fetch removes "${partitionKey}" from a URL, so it cannot be the partition key of this call`
-      throw new InvalidRequest(`${why}: use the bucket's \`read\` and \`write\``)
-    }
     const bucket = `/${percentEncode(this.#bucket)}`
     return partitionKey === undefined ? bucket : `${bucket}/${percentEncode(partitionKey)}`
   }
+}
+
+/** A ReadItem or a Transact `mayShare` a request, unless it waits or concerns a lock or a lease. */
+function mayBePipelined({ mayShare, waitMs, isOnLease, signal }) {
+  return mayShare && !waitMs && !isOnLease && !waits.has(signal)
+}
+
+/** The rule holds in every runtime and in pipelines too, so that a call does not work by chance. */
+function checkPartitionKey(key) {
+  if (key !== '.' && key !== '..') return
+  const why = `fetch removes "${key}" from a URL, so it cannot be the partition key of this call`
+  throw new InvalidRequest(`${why}: use the bucket's \`read\` and \`write\``)
 }

@@ -1,6 +1,11 @@
 // UTF-8, percent-encoding, hex and base64.
 
 import { InvalidRequest } from './errors.js'
+import { builtin } from './runtime.js'
+
+const NodeBuffer = builtin('buffer')?.Buffer
+const encoder = new TextEncoder()
+const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
 
 export function wellFormed(text) {
   if (/\p{Surrogate}/u.test(text)) {
@@ -10,11 +15,15 @@ export function wellFormed(text) {
 }
 
 export function utf8(text) {
-  return new TextEncoder().encode(wellFormed(text))
+  return encoder.encode(wellFormed(text))
+}
+
+export function utf8Length(text) {
+  return NodeBuffer ? NodeBuffer.byteLength(text) : utf8(text).length
 }
 
 export function decodeText(bytes) {
-  return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(bytes)
+  return decoder.decode(bytes)
 }
 
 export function jsonBytes(data) {
@@ -28,16 +37,25 @@ export function percentEncode(text) {
   )
 }
 
-/** 128 random bits in hex. */
+/** 32 hex digits, with at least 122 random bits. */
 export function randomName() {
+  // This is several times faster, but a page without TLS lacks it.
+  if (crypto.randomUUID) return crypto.randomUUID().replaceAll('-', '')
   return hex(crypto.getRandomValues(new Uint8Array(16)))
 }
 
 export function hex(buffer) {
+  if (NodeBuffer) return NodeBuffer.from(buffer).toString('hex')
   return Array.from(new Uint8Array(buffer), (byte) => byte.toString(16).padStart(2, '0')).join('')
 }
 
+export function textToBase64(text) {
+  return NodeBuffer ? NodeBuffer.from(wellFormed(text)).toString('base64') : toBase64(utf8(text))
+}
+
 export function toBase64(bytes) {
+  if (NodeBuffer) return NodeBuffer.from(bytes).toString('base64')
+
   // In pieces, because the number of arguments of a call is limited.
   const piece = 8192
   let binary = ''
@@ -48,6 +66,16 @@ export function toBase64(bytes) {
 }
 
 export function fromBase64(text) {
+  if (NodeBuffer) {
+    const decoded = NodeBuffer.from(text, 'base64')
+    // It skips what is no base64, so the result is then shorter.
+    if (decoded.length !== NodeBuffer.byteLength(text, 'base64')) {
+      throw new TypeError('a value is not in base64')
+    }
+    // A copy, because a small Buffer shares its memory with others.
+    return new Uint8Array(decoded)
+  }
+
   const binary = atob(text)
   const bytes = new Uint8Array(binary.length)
   for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at)

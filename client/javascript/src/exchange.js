@@ -1,63 +1,66 @@
-// The only module that calls `fetch`.
+// The only module that knows how a request travels.
 
-import { lost, READ } from './call.js'
+import { CONNECT_TIMEOUT, lost } from './call.js'
 import { Unavailable } from './errors.js'
 import { BROWSER_WAITS_MAX, RESPONSE_BYTES_MAX, SILENCE_MAX_MS } from './limits.js'
 import { waits } from './outage.js'
+import { IS_NODE } from './runtime.js'
+import { FetchTransport } from './transports/fetch.js'
+import { NodeTransport } from './transports/node.js'
 
 /**
- * One request and its response. It is aborted by the caller's signal, or if the node is silent for
- * `timeoutMs`, or `isFrozen`.
+ * One signed request and its response. It is aborted by the caller's signal, or if the node is
+ * silent for `timeoutMs`, or `isFrozen`.
+ *
+ * Its transport's `send` resolves to `ok`, `status` and `headers.get`, and `read` to the next text
+ * of the body, or to undefined at its end. `abort` makes both fail.
  */
 export class Exchange {
   #call
+  #target
+  #headers
   #timeoutMs
-  #controller = new AbortController()
+  #isFrozen
+  #transport
   #abort = () => this.close()
   #releaseSlot
-  #isFrozen
-  mayBeSent = false
 
-  constructor(endpoint, call, timeoutMs, isFrozen) {
-    this.#isFrozen = isFrozen
+  constructor(endpoint, call, { target, headers, timeoutMs, isFrozen }) {
     this.endpoint = endpoint
     this.#call = call
+    this.#target = target
+    this.#headers = headers
     this.#timeoutMs = timeoutMs
+    this.#isFrozen = isFrozen
   }
 
-  async send(url, headers) {
-    const { method, body, safety, waitMs, needsNoSlot, signal } = this.#call
+  get mayBeSent() {
+    return Boolean(this.#transport?.mayBeSent)
+  }
+
+  async send() {
+    const { waitMs, needsNoSlot, signal } = this.#call
     if (waitMs && !needsNoSlot) this.#releaseSlot = await reserveSlot(this.endpoint)
     if (signal?.aborted) this.close()
     signal?.throwIfAborted()
     signal?.addEventListener('abort', this.#abort)
-    const request = {
-      method,
-      headers,
-      body,
-      cache: 'no-store',
-      redirect: 'manual',
-      signal: this.#controller.signal,
-    }
-    // Deno sends a request again if its connection breaks, unless the body is a stream.
-    if (globalThis.Deno && safety !== READ) request.body = ReadableStream.from([body])
-    this.mayBeSent = true
-    this.response = await this.#await(fetch(url, request))
+
+    this.#transport = IS_NODE ? new NodeTransport() : new FetchTransport()
+    this.response = await this.#await(
+      this.#transport.send(this.endpoint, this.#call, this.#target, this.#headers),
+    )
   }
 
-  /** The body, piece by piece. */
-  async *text() {
-    const reader = this.response.body?.getReader()
-    const decoder = new TextDecoder()
-    while (reader) {
-      const { done, value } = await this.#await(reader.read()).catch((error) => {
-        // A TLS port refuses plain HTTP without reading it all, which resets the connection.
-        if (this.response.status !== 400 || this.#call.signal?.aborted) throw error
-        return { done: true }
-      })
-      if (done) return
-      this.#call.onBytes?.()
-      yield decoder.decode(value, { stream: true })
+  /** The next text of the body, or undefined at its end. */
+  async read() {
+    try {
+      const text = await this.#await(this.#transport.read())
+      if (text !== undefined) this.#call.onBytes?.()
+      return text
+    } catch (error) {
+      // A TLS port refuses plain HTTP without reading it all, which resets the connection.
+      if (this.response.status !== 400 || this.#call.signal?.aborted) throw error
+      return undefined
     }
   }
 
@@ -67,7 +70,7 @@ export class Exchange {
     // Refusals and a portal's pages may go on for as long as an outage does.
     const isOutcome = ok && headers.get('content-type')?.startsWith('application/json')
     let text = ''
-    for await (const chunk of this.text()) {
+    for (let chunk; (chunk = await this.read()) !== undefined;) {
       if (isOutcome) waits.get(this.#call.signal)?.prolong(0)
       text += chunk
       if (text.length <= RESPONSE_BYTES_MAX) continue
@@ -80,8 +83,18 @@ export class Exchange {
     return { ok, status, headers, text }
   }
 
+  /** The error of a call that this request carried, and whose answer `cause` has prevented. */
+  failure(call, cause) {
+    const { origin } = this.endpoint
+    const why = cause.cause?.reason || cause.cause?.message || cause.message
+    const advice = !this.response && adviceIfUnsent(cause, this.endpoint)
+    return advice
+      ? new Unavailable(`nothing was sent to ${origin}: ${advice} (${why})`, { cause })
+      : lost(call, `${origin} did not answer: ${why}`, { cause })
+  }
+
   close() {
-    this.#controller.abort()
+    this.#transport?.abort()
     this.#finish()
   }
 
@@ -92,12 +105,12 @@ export class Exchange {
 
   async #await(promise) {
     const timer = setTimeout(
-      () => this.#controller.abort(new Error(`silent for ${this.#timeoutMs} ms`)),
+      () => this.#transport.abort(new Error(`silent for ${this.#timeoutMs} ms`)),
       this.#timeoutMs,
     )
     const check = async () => {
       if ((await this.#isFrozen()) && watchdog) {
-        this.#controller.abort(new Error('silent while another endpoint answers'))
+        this.#transport.abort(new Error('silent while another endpoint answers'))
       }
     }
     let watchdog = this.#isFrozen && setInterval(check, SILENCE_MAX_MS)
@@ -109,12 +122,7 @@ export class Exchange {
     } catch (cause) {
       this.close()
       this.#call.signal?.throwIfAborted()
-      const { origin } = this.endpoint
-      const why = cause.cause?.reason || cause.cause?.message || cause.message
-      const advice = !this.response && adviceIfUnsent(cause, this.endpoint)
-      throw advice
-        ? new Unavailable(`nothing was sent to ${origin}: ${advice} (${why})`, { cause })
-        : lost(this.#call, `${origin} did not answer: ${why}`, { cause })
+      throw this.failure(this.#call, cause)
     } finally {
       clearTimeout(timer)
       watchdog = clearInterval(watchdog)
@@ -174,14 +182,14 @@ const ADVICE = {
 }
 
 /**
- * The likely mistake, if `fetch` failed before a server could read the request. Node.js reveals
+ * The likely mistake, if a request failed before a server could read it. Node.js reveals
  * that in codes, Deno in messages, and browsers not at all.
  */
 function adviceIfUnsent(error, { protocol, hasAnswered }) {
   const { code, data, message, errors = [error.cause] } = error.cause ?? {}
   const text = `${error.message} ${message}`
   const isConnecting = (cause) =>
-    ['connect', 'getaddrinfo'].includes(cause?.syscall) || cause?.code === 'UND_ERR_CONNECT_TIMEOUT'
+    ['connect', 'getaddrinfo'].includes(cause?.syscall) || cause?.code === CONNECT_TIMEOUT
 
   if (text.includes('client error (Connect)')) {
     if (text.includes('invalid peer certificate')) return ADVICE.certificate

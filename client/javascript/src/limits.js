@@ -47,6 +47,19 @@ export const ATTEMPTS_MAX = 5
  * a line of their own. Watches, polls and waiting takes do not count.
  */
 export const CALLS_MAX = 100
+/** How many calls share a request. Further ones go into another. */
+export const PIPELINE_ENTRIES = { fewest: 2, most: 64 }
+/**
+ * The length of one entry, beyond which it travels alone, and of all. A character has at most three
+ * bytes, so the request stays below the 128 KiB that a node accepts.
+ */
+export const PIPELINE_CHARACTERS_MAX = { entry: 8 << 10, all: 40 << 10 }
+/** How long calls travel alone to an endpoint that has refused a pipeline. It may be upgraded. */
+export const PIPELINE_PAUSE_MS = 10_000
+/** How long Node.js may take to connect, as with its `fetch`. Then nothing was sent. */
+export const CONNECT_TIMEOUT_MS = 10_000
+/** Node.js closes an idle connection after this time, before nodes and the usual proxies do. */
+export const IDLE_CONNECTION_MS = 4_000
 /** The bound of the random pause between attempts doubles from `base` up to `longest`. */
 export const BACKOFF_MS = { base: 100, longest: 5_000 }
 /** The bounds of a 429's `Retry-After`. A waiting watch or worker must notice a raised limit. */

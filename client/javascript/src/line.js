@@ -1,4 +1,4 @@
-// Bounds the calls that are under way, because each takes a connection.
+// Bounds the calls that are under way, because each may take a connection.
 
 import { CALLS_MAX } from './limits.js'
 
@@ -8,22 +8,28 @@ export class Line {
   #retries = new Set()
   #newcomers = new Set()
 
-  /** Admits `ticket`, any object that stands for the call. Resolves to whether it had to wait. */
+  /** Admits `ticket`, any object that stands for the call, unless it would have to wait. */
+  tryEnter(ticket) {
+    const hasRoom = this.#admitted.size < CALLS_MAX
+    if (hasRoom) this.#admitted.add(ticket)
+    return hasRoom
+  }
+
   enter(ticket, { signal, isRetry }) {
     const waiters = isRetry ? this.#retries : this.#newcomers
     return new Promise((resolve, reject) => {
       signal?.throwIfAborted()
       const admit = () => {
-        const hasWaited = waiters.delete(admit)
+        waiters.delete(admit)
         signal?.removeEventListener('abort', abort)
         this.#admitted.add(ticket)
-        resolve(hasWaited)
+        resolve()
       }
       const abort = () => {
         waiters.delete(admit)
         reject(signal.reason)
       }
-      if (this.#admitted.size < CALLS_MAX) return admit()
+      if (this.tryEnter(ticket)) return resolve()
 
       waiters.add(admit)
       signal?.addEventListener('abort', abort, { once: true })

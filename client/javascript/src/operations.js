@@ -3,7 +3,6 @@
 import { ACTIONS, checked, checkKey, DELETE, ENTRY, OPERATION } from './arguments.js'
 import { Throttle } from './attempts.js'
 import { identified, IDENTIFIED_WRITE, READ, REPEATABLE_WRITE, SINGLE_WRITE } from './call.js'
-import { jsonBytes, utf8 } from './encoding.js'
 import { InvalidRequest } from './errors.js'
 import { BACKOFF_MS, PAGE_SIZE, REQUEST_WAIT_MAX_MS } from './limits.js'
 import { backoff, clamp, roundSeconds } from './time.js'
@@ -15,7 +14,13 @@ import { Content, encodeExpiry, encodeValue } from './values.js'
  */
 export function write(caller, entries, signal) {
   const safety = entries.every((entry) => entry.ct) ? REPEATABLE_WRITE : SINGLE_WRITE
-  const call = { method: 'POST', safety, query: { tokens: '' }, body: jsonBytes(entries), signal }
+  const call = {
+    method: 'POST',
+    safety,
+    query: { tokens: '' },
+    body: JSON.stringify(entries),
+    signal,
+  }
   if (entries.some((entry) => entry.if)) {
     Object.assign(call, identified((id) => ({ query: { tokens: '', id } })))
   }
@@ -38,12 +43,12 @@ export function transact(caller, partitionKey, operations, options) {
   const sumTypes = operations.map(({ add }) => (typeof add === 'bigint' ? BigInt : Number))
   // Neither pattern matches within a key, because there its quotes would be escaped.
   const encode = (id) => ({
-    body: utf8(JSON.stringify({ id, ops }).replace(/"(add|min|max)":"(-?\d+)"/g, '"$1":$2')),
+    body: JSON.stringify({ id, ops }).replace(/"(add|min|max)":"(-?\d+)"/g, '"$1":$2'),
   })
   const writes = operations.some((operation) => ACTIONS.some((action) => action in operation))
   const content = writes ? identified(encode) : { safety: READ, ...encode() }
   const query = { transact: '' }
-  const call = { method: 'POST', partitionKey, query, ...content, ...options }
+  const call = { method: 'POST', partitionKey, query, mayShare: true, ...content, ...options }
 
   return caller.call(call, ({ text }) => {
     const { results } = JSON.parse(text.replace(/"sum":\s*(-?\d+)/g, '"sum":"$1"'))
@@ -85,7 +90,7 @@ export async function take(caller, partitionKey, selection, { until, signal }, p
   for (;;) {
     const waitMs = Math.ceil(clamp(until - performance.now(), 0, REQUEST_WAIT_MAX_MS))
     const content = identified((id) => ({
-      body: jsonBytes({ id, ...selection, wait: waitMs / 1000 || undefined }),
+      body: JSON.stringify({ id, ...selection, wait: waitMs / 1000 || undefined }),
     }))
     const wait = { waitMs, cutShort: () => [], signal }
     const call = { method: 'POST', partitionKey, query: { take: '' }, ...content, ...wait }
@@ -105,7 +110,7 @@ export async function take(caller, partitionKey, selection, { until, signal }, p
  * and no copy takes anything afterwards.
  */
 export function closeTake(caller, { partitionKey, query, id }, selection, signal, parseEntry) {
-  const content = { safety: IDENTIFIED_WRITE, body: jsonBytes({ id, ...selection }) }
+  const content = { safety: IDENTIFIED_WRITE, body: JSON.stringify({ id, ...selection }) }
   const call = { method: 'POST', partitionKey, query, ...content, isOnLease: true, signal }
   return caller.call(call, ({ text }) => JSON.parse(text).items.map(parseEntry))
 }

@@ -18,7 +18,6 @@ import {
   WRITE,
 } from './arguments.js'
 import { ETAG, READ, search, SINGLE_WRITE, TOKEN } from './call.js'
-import { jsonBytes } from './encoding.js'
 import { Conflict, InvalidRequest, PreconditionFailed } from './errors.js'
 import {
   BACKOFF_MS,
@@ -231,7 +230,7 @@ export class Partition {
     options = checked('deleteRange', options, [...RANGE, 'all', 'signal'])
     checkScope('deleteRange', options, RANGE, 'all')
     const { prefix, start, end, signal } = options
-    const body = jsonBytes([{ partitionKey: this.key, prefix, start, end }])
+    const body = JSON.stringify([{ partitionKey: this.key, prefix, start, end }])
     const call = { method: 'POST', safety: SINGLE_WRITE, query: { delete: '' }, body, signal }
     return this.#caller.call(call, ({ text }) => JSON.parse(text)[0].deletedItems)
   }
@@ -294,6 +293,7 @@ export class Partition {
       partitionKey: this.key,
       query,
       headers,
+      mayShare: true,
       waitMs,
       cutShort: () => undefined,
       signal,

@@ -1,9 +1,12 @@
 // AWS Signature Version 4.
 
 import { hex, percentEncode, utf8 } from './encoding.js'
-import { InvalidRequest } from './errors.js'
+import { hmac, hmacKey, sha256 } from './hashes.js'
 
 const ALGORITHM = 'AWS4-HMAC-SHA256'
+
+/** The last signing key of each object with credentials. It serves for a day. */
+const signingKeys = new WeakMap()
 
 export class Signer {
   #credentials
@@ -57,11 +60,18 @@ export class Signer {
     const request = [method, uri, canonicalQuery(query), lines, names.join(';'), bodyHash].join(
       '\n',
     )
-    let key = utf8(`AWS4${this.#credentials.secretAccessKey}`)
-    for (const part of this.#scope.split('/')) key = await hmac(key, part)
-    return hex(
-      await hmac(key, [ALGORITHM, this.#date, this.#scope, await sha256(utf8(request))].join('\n')),
-    )
+    const toSign = `${ALGORITHM}\n${this.#date}\n${this.#scope}\n${await sha256(request)}`
+    return hex(await hmac(await this.#signingKey(), toSign))
+  }
+
+  #signingKey() {
+    const secret = this.#credentials.secretAccessKey
+    const last = signingKeys.get(this.#credentials)
+    if (last?.secret === secret && last.scope === this.#scope) return last.key
+
+    const key = deriveKey(secret, this.#scope)
+    signingKeys.set(this.#credentials, { secret, scope: this.#scope, key })
+    return key
   }
 }
 
@@ -72,20 +82,8 @@ export function canonicalQuery(query) {
   return pairs.map((pair) => pair.join('=')).join('&')
 }
 
-function subtle() {
-  if (globalThis.crypto?.subtle) return crypto.subtle
-  throw new InvalidRequest(
-    'Web Crypto is missing: a page must come from https or localhost, and Node.js must be 20 or newer',
-  )
-}
-
-export async function sha256(bytes) {
-  return hex(await subtle().digest('SHA-256', bytes))
-}
-
-export async function hmac(secret, text) {
-  const key = await subtle().importKey('raw', secret, { name: 'HMAC', hash: 'SHA-256' }, false, [
-    'sign',
-  ])
-  return subtle().sign('HMAC', key, utf8(text))
+async function deriveKey(secret, scope) {
+  let key = await hmacKey(utf8(`AWS4${secret}`))
+  for (const part of scope.split('/')) key = await hmacKey(await hmac(key, part))
+  return key
 }

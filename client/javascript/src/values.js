@@ -1,7 +1,7 @@
 // Items as they are read, and values and expiries as they are sent.
 
 import { checkCount, describe, isPlainObject, lifetime, NEVER } from './arguments.js'
-import { decodeText, fromBase64, toBase64, utf8 } from './encoding.js'
+import { decodeText, fromBase64, textToBase64, toBase64 } from './encoding.js'
 import { Conflict, InvalidRequest } from './errors.js'
 import { roundSeconds, unixSeconds } from './time.js'
 
@@ -9,8 +9,13 @@ export class Content {
   constructor(partitionKey, { sk, v, expires }) {
     this.partitionKey = partitionKey
     this.sortKey = sk
-    this.values = v.filter((value) => value !== null).map(fromBase64)
-    this.expires = v.flatMap((value, index) => (value === null ? [] : [expires?.[index] ?? null]))
+    this.values = []
+    this.expires = []
+    v.forEach((value, index) => {
+      if (value === null) return
+      this.values.push(fromBase64(value))
+      this.expires.push(expires?.[index] ?? null)
+    })
     this.hasTombstone = v.includes(null)
   }
 
@@ -59,7 +64,7 @@ export class Item extends Content {
 
 /** A value in base64. */
 export function encodeValue(value) {
-  if (typeof value === 'string') return toBase64(utf8(value))
+  if (typeof value === 'string') return textToBase64(value)
   if (value instanceof ArrayBuffer) return toBase64(new Uint8Array(value))
   if (ArrayBuffer.isView(value)) {
     return toBase64(new Uint8Array(value.buffer, value.byteOffset, value.byteLength))
@@ -68,7 +73,7 @@ export function encodeValue(value) {
     throw new InvalidRequest(`${value} is not a value: pass bytes, a string or JSON data`)
   }
   try {
-    return toBase64(utf8(JSON.stringify(value, refuseLoss)))
+    return textToBase64(JSON.stringify(value, refuseLoss))
   } catch (cause) {
     throw new InvalidRequest(`the value is not bytes, a string or JSON data: ${cause.message}`, {
       cause,

@@ -2,7 +2,7 @@
 
 import { Throttle } from './attempts.js'
 import { inAnswer, parsing, READ } from './call.js'
-import { fromBase64, jsonBytes, utf8 } from './encoding.js'
+import { fromBase64, utf8 } from './encoding.js'
 import { isTransient, SlowDown, Unavailable } from './errors.js'
 import { BACKOFF_MS, RESPONSE_BYTES_MAX } from './limits.js'
 import { backoff } from './time.js'
@@ -56,7 +56,7 @@ export function watchCall(scope, cursor, prune, signal) {
     safety: READ,
     query: { watch: '' },
     headers: { accept: 'text/event-stream' },
-    body: jsonBytes({ ...scope, lastEventId: cursor || undefined, prune: prune || undefined }),
+    body: JSON.stringify({ ...scope, lastEventId: cursor || undefined, prune: prune || undefined }),
     waitMs: Infinity,
     signal,
   }
@@ -64,7 +64,7 @@ export function watchCall(scope, cursor, prune, signal) {
 
 /** The changes of one connection, which was opened at `cursor`. It always ends with an error. */
 export async function* changesOf(call, exchange, cursor) {
-  for await (const event of serverSentEvents(exchange.text(), cursor)) {
+  for await (const event of serverSentEvents(exchange, cursor)) {
     call.signal?.throwIfAborted()
     const change = parsing(call, () => parseChange(event))
     const hasMoved = event.cursor !== cursor
@@ -74,12 +74,12 @@ export async function* changesOf(call, exchange, cursor) {
   throw new Unavailable('the node ended the stream')
 }
 
-async function* serverSentEvents(chunks, cursor) {
+async function* serverSentEvents(exchange, cursor) {
   let line = ''
   let name = ''
   let data = ''
 
-  for await (const chunk of chunks) {
+  for (let chunk; (chunk = await exchange.read()) !== undefined;) {
     const ends = chunk.split('\n')
     const rest = ends.pop()
     for (const end of ends) {

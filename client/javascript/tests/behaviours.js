@@ -919,6 +919,38 @@ const behaviours = {
     for (const watch of watches) await watch.return()
   },
 
+  async pipelined_calls_have_their_own_outcomes(fixture) {
+    const { kv, key } = fixture
+    const large = 'x'.repeat(1 << 20)
+    await fixture.items.setMany({ small: 'x', large })
+    const credentials = await kv.delegate({ expiresIn: 600, prefix: key, write: true })
+    const [endpoint] = await fixture.faulty(['all:compress+'])
+    const user = fixture.open({ endpoints: endpoint, credentials })
+    const items = user.partition(key)
+
+    const calls = [
+      items.get('large').then((item) => item.text() === large),
+      items.get('small').then((item) => item.text()),
+      items.get('missing').then((item) => item.exists),
+      items.get('k'.repeat(1025)),
+      items.incr('small'),
+      items.incr('n', { by: 2n ** 63n - 1n }).then(String),
+      user.partition('foreign').get('a'),
+    ]
+    equal(await Promise.all(calls.map((call) => call.catch((error) => error.name))), [
+      true,
+      'x',
+      false,
+      'InvalidRequest',
+      'PreconditionFailed',
+      '9223372036854775807',
+      'Denied',
+    ])
+    // After a refusal of the first, there would be no second.
+    await race(() => items.get('small'))
+    equal(await fixture.count('pipelines', endpoint), 2)
+  },
+
   async cancelled_calls_leave_the_client_usable({ items }) {
     const { token } = await items.set('a', '1')
     for (const round of range(20)) {
@@ -1145,6 +1177,21 @@ const waitingBehaviours = {
     await Promise.all([...polls, ...burst])
   },
 
+  async pipelines_need_no_timer(fixture) {
+    // The `fetch` of Node.js needs timers itself, so pipeline.test.js starts a process for this.
+    if (!fixture.cluster.isBrowser && !('Deno' in globalThis)) return
+    const [endpoint] = await fixture.faulty(['pass'])
+    const items = fixture.open({ endpoints: endpoint }).partition(fixture.key)
+    // A hidden tab delays these by up to a minute, and an application's tests may stop them.
+    const timers = ['setTimeout', 'setInterval', 'setImmediate', 'requestAnimationFrame']
+    const real = Object.fromEntries(timers.map((name) => [name, Reflect.get(globalThis, name)]))
+    for (const name of timers) Reflect.set(globalThis, name, () => ({ unref() {}, refresh() {} }))
+    // A node refuses these at once, however busy its peers are, so no repetition needs a timer.
+    const refused = race(() => fails(InvalidRequest, () => items.get('k'.repeat(1025))))
+    await refused.finally(() => Object.assign(globalThis, real))
+    equal(await fixture.count('pipelines', endpoint), 1)
+  },
+
   async wrong_address_is_named(fixture) {
     // A browser does not reveal why a connection failed.
     if (fixture.cluster.isBrowser) return
@@ -1255,6 +1302,9 @@ async function killNode(fixture) {
   interruptions = 0
   const killing = fixture.control('/kill').then(() => (isKilled = true))
   const acknowledged = []
+  const pipelined = countSideBySide(fixture.open().partition(`${fixture.key}/many`), killing)
+  // Its test may begin after it has failed.
+  pipelined.catch(() => {})
   for (let after = 0; after < 3;) {
     const wasKilled = await Promise.race([killing, sleep(100).then(() => isKilled)])
     acknowledged.push(await fixture.items.incr('n'), await fixture.items.update('n', increment))
@@ -1263,7 +1313,19 @@ async function killNode(fixture) {
   const final = (await fixture.items.get('n')).json(0)
   await untilItem(watch, 'n', `${final}`)
   await watch.return()
-  return { acknowledged, final, interruptions }
+  return { acknowledged, final, interruptions, pipelined }
+}
+
+/**
+ * Each counter has a step of its own, so a sum shows a doubled call and another call's answer.
+ * @param {import('troupe-k2v').Partition} items @param {Promise<unknown>} killing
+ */
+async function countSideBySide(items, killing) {
+  for (let [round, after] = [1, 0]; after < 3; round++) {
+    if (await Promise.race([killing, sleep(250)])) after++
+    const sums = await race((racer) => items.incr(`${racer}`, { by: racer + 1 }))
+    equal(sums, range(RACERS).map((racer) => round * (racer + 1)))
+  }
 }
 
 /**
@@ -1284,6 +1346,9 @@ export function suite(cluster) {
     async calls_survive_a_killed_node() {
       const { acknowledged, final } = await killed()
       equal(acknowledged, range(final).map((count) => count + 1))
+    },
+    async pipelined_calls_survive_a_killed_node() {
+      await (await killed()).pipelined
     },
     async watch_survives_a_killed_node() {
       equal((await killed()).interruptions > 0, true)

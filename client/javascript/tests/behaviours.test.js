@@ -5,9 +5,18 @@ import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { env } from 'node:process'
+import { text } from 'node:stream/consumers'
 import { test } from 'node:test'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { Bucket, Queue } from 'troupe-k2v'
 import { suite } from './behaviours.js'
+
+// With this variable, each call that may share a request goes into a pipeline, also a lone one.
+const IS_ALWAYS_PIPELINED = Boolean(env.TROUPE_TEST_PIPELINED)
+if (IS_ALWAYS_PIPELINED) {
+  const limits = await import(new URL('src/limits.js', import.meta.resolve('troupe-k2v')))
+  limits.PIPELINE_ENTRIES.fewest = 1
+}
 
 const credentials = {
   accessKeyId: env.AWS_ACCESS_KEY_ID,
@@ -86,4 +95,58 @@ test("the guide's certificate is accepted", ONLY_NODE, async () => {
     NODE_EXTRA_CA_CERTS: await control('/certificate'),
   }
   assert.equal(outputOf(READER, variables), 'false')
+})
+
+test('a lone call goes into a pipeline only if the suite forces it', async () => {
+  const endpoints = await control('/endpoint/pass')
+  await Bucket.fromEnv({ endpoints }).partition(crypto.randomUUID()).get('a')
+  assert.equal(
+    await control(`/pipelines/${new URL(endpoints).port}`),
+    IS_ALWAYS_PIPELINED ? '1' : '0',
+  )
+})
+
+test("each incr counts once if a pipeline's answer is cut at any byte", {
+  skip: !IS_ALWAYS_PIPELINED,
+}, async () => {
+  let nextLength = 0
+  const cutUntilWhole = async () => {
+    const endpoints = await control('/endpoint/pass')
+    const { port } = new URL(endpoints)
+    const items = Bucket.fromEnv({ endpoints }).partition(crypto.randomUUID())
+    const writes = async () => Number(await control(`/writes/${port}`))
+
+    for (let round = 1;; round++) {
+      const before = await writes()
+      await control(`/script/${port}/cut-${nextLength++}`)
+      const sums = await Promise.all([items.incr('up'), items.incr('down', { by: -1 })])
+      assert.deepEqual(sums, [round, -round])
+      if ((await writes()) === before + 2) return
+    }
+  }
+  await Promise.all(Array.from({ length: 8 }, cutUntilWhole))
+  assert.ok(nextLength > 200, `the answer was whole after ${nextLength} bytes`)
+})
+
+// The node has leased the job, and the proxy holds that answer.
+test('SIGTERM lets a job run that is on its way', ONLY_NODE, async () => {
+  // A worker warns and gives up if a busy machine stalls the cluster.
+  for (let tries = 0; tries < 5; tries++) {
+    const items = Bucket.fromEnv().partition(crypto.randomUUID())
+    const queue = new Queue(items)
+    await queue.put('first')
+    const worker = spawn('node', ['--input-type=module', '-e', WORKER, items.key], {
+      env: { ...env, K2V_ENDPOINT: await control('/endpoint/hold') },
+    })
+    while (!(await queue.stats()).leased) await sleep(20)
+    worker.kill('SIGTERM')
+    worker.stdin.end('\n')
+
+    const ends = [text(worker.stderr), text(worker.stdout), once(worker, 'exit')]
+    const [warning, ...outcome] = await Promise.all(ends)
+    if (!warning.includes('within its wait')) {
+      return assert.deepEqual(outcome, ['started\n', [null, 'SIGTERM']])
+    }
+  }
+  assert.fail('no take was closed in time')
 })

@@ -3,9 +3,12 @@
 
 import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
+import { EventEmitter } from 'node:events'
 import { readdirSync, readFileSync } from 'node:fs'
-import { createServer } from 'node:net'
+import http from 'node:http'
+import https from 'node:https'
 import { env } from 'node:process'
+import { Readable } from 'node:stream'
 import { test } from 'node:test'
 import { inspect } from 'node:util'
 import {
@@ -26,6 +29,24 @@ import * as localCopy from 'troupe-k2v/local-copy'
 const VECTORS = new URL('../../../tests/vectors/sigv4/', import.meta.url)
 const KEY = { accessKeyId: 'id', secretAccessKey: 'secret' }
 const ITEM = { headers: { 'x-garage-causality-token': 't', 'x-troupe-etag': '"e"' } }
+
+// The requests of both transports reach the `fetch` that a test provides.
+http.request = https.request = ({ agent, host, port, path, method, headers }) => {
+  const request = new EventEmitter()
+  const closed = new AbortController()
+  const url = `${agent.protocol}//${host}:${port}${path}`
+  const end = async (body) => {
+    try {
+      const answer = await fetch(url, { method, headers, body, signal: closed.signal })
+      const head = { statusCode: answer.status, headers: Object.fromEntries(answer.headers) }
+      request.emit('response', Object.assign(Readable.fromWeb(answer.body), head))
+    } catch (error) {
+      request.emit('error', error.cause ?? error)
+    }
+  }
+  const destroy = () => closed.abort()
+  return Object.assign(request, { reusedSocket: true, setHeader() {}, end, destroy })
+}
 
 /** Runs `body` with a bucket whose requests `answer` gets. */
 async function answeredBy(answer, body, options = {}) {
@@ -86,6 +107,28 @@ test('signatures are those of the vectors', async () => {
     const { authorization } = await signer.headers(method, path, query, headers, bodyHash)
     assert.equal(authorization.slice(-64), file('header-signature.txt'), name)
   }
+})
+
+test('a kept signing key follows the secret, the region and the day', async () => {
+  const kept = { ...KEY }
+  const changes = [['a', 'r', 0], ['b', 'r', 0], ['b', 's', 0], ['b', 's', 86_400_000]]
+  for (const [secret, region, time] of changes) {
+    kept.secretAccessKey = secret
+    const sign = (key) => new Signer(key, region, new Date(time)).headers('GET', '/', [], {}, '')
+    assert.deepEqual(await sign(kept), await sign({ ...kept }))
+  }
+})
+
+test('a value has its memory to itself, and must be in base64', async () => {
+  const read = (kv) => kv.partition('p').get('a')
+  await answeredBy(() => Response.json(['eA=='], ITEM), async (kv) => {
+    const value = (await read(kv)).value()
+    assert.deepEqual([value, value.buffer.byteLength], [Uint8Array.of(120), 1])
+  })
+  await answeredBy(
+    () => Response.json(['e<A>'], ITEM),
+    (kv) => assert.rejects(read(kv), { code: 'InvalidResponse' }),
+  )
 })
 
 test('an access key id that is a URL is refused, and not shown', () => {
@@ -223,18 +266,6 @@ test('watches, takes and locks wait for longer than the deadline', async () => {
     await answeredBy(answer, (kv) => call(kv.partition('p')), { deadlineSeconds: 0.5 })
     assert.deepEqual(hosts.slice(0, 2), ['one', 'one'])
   }
-})
-
-test('a write to the only endpoint was certainly not applied if its connection is refused', async () => {
-  const server = createServer()
-  await new Promise((resolve) => server.listen(0, '127.0.0.1', resolve))
-  const kv = new Bucket({
-    bucket: 'b',
-    endpoints: `http://127.0.0.1:${server.address().port}`,
-    credentials: KEY,
-  })
-  await new Promise((resolve) => server.close(resolve))
-  await assert.rejects(kv.partition('p').create('a', '1'), Unavailable)
 })
 
 test("a portal's certificate is outlasted once a node has answered", () => {
@@ -560,7 +591,7 @@ test('a call that has waited in line for its deadline during an outage is not se
     const { reason } = await lastOfBurst(bucket)
     assert(reason instanceof Unavailable)
     assert.match(reason.message, /^nothing was sent: no node has answered/)
-  }, { endpoints: 'http://one', deadlineSeconds: 1 })
+  }, { endpoints: 'http://one', deadlineSeconds: 1, pipelining: false })
 })
 
 test('the limit of open files is named', async () => {

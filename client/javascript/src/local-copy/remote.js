@@ -1,7 +1,6 @@
 // The requests of a copy, apart from its watches.
 
 import { identified, READ } from '../call.js'
-import { jsonBytes } from '../encoding.js'
 import { refusedFor } from '../errors.js'
 import { Partition } from '../partition.js'
 import { Item } from '../values.js'
@@ -21,14 +20,20 @@ export function writeBatch(partition, writes, signal) {
     ct: token,
   }))
   const withId = identified((id) => ({ query: { stamp: partition.key, id } }))
-  const call = { method: 'POST', body: jsonBytes(entries), ...withId, isSentOnce: true, signal }
+  const call = {
+    method: 'POST',
+    body: JSON.stringify(entries),
+    ...withId,
+    isSentOnce: true,
+    signal,
+  }
   return Partition.callerOf(partition).call(call, stampOf)
 }
 
 /** An isolated read, so it shows every batch of which a watch has shown a part. */
 export function readReceipt(partition, key, signal) {
   const query = { transact: '', stamp: partition.key }
-  const body = jsonBytes({ ops: [{ sk: key, get: true }] })
+  const body = JSON.stringify({ ops: [{ sk: key, get: true }] })
   const call = { method: 'POST', safety: READ, partitionKey: partition.key, query, body, signal }
 
   return Partition.callerOf(partition).call(call, (answer) => {

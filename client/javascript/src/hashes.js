@@ -1,0 +1,34 @@
+// SHA-256 and its HMAC, of text in UTF-8. Web Crypto hands each hash to another thread, so it is
+// used only where there is nothing else.
+
+import { hex, utf8 } from './encoding.js'
+import { InvalidRequest } from './errors.js'
+import { builtin } from './runtime.js'
+
+const native = builtin('crypto')
+
+export const EMPTY_SHA256 = 'e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855'
+
+/** In hex. */
+export async function sha256(text) {
+  if (native?.hash) return native.hash('sha256', text)
+  return hex(await subtle().digest('SHA-256', utf8(text)))
+}
+
+/** Makes bytes a key for `hmac`. */
+export async function hmacKey(secret) {
+  if (native) return secret
+  return subtle().importKey('raw', secret, { name: 'HMAC', hash: 'SHA-256' }, false, ['sign'])
+}
+
+export async function hmac(key, text) {
+  if (native) return native.createHmac('sha256', key).update(text).digest()
+  return subtle().sign('HMAC', key, utf8(text))
+}
+
+function subtle() {
+  if (globalThis.crypto?.subtle) return crypto.subtle
+  throw new InvalidRequest(
+    'Web Crypto is missing: a page must come from https or localhost, and Node.js must be 20 or newer',
+  )
+}

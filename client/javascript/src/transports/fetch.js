@@ -1,0 +1,41 @@
+// A request through `fetch`. See `Exchange` for what a transport does.
+
+import { READ } from '../call.js'
+import { utf8 } from '../encoding.js'
+
+export class FetchTransport {
+  /** `fetch` does not tell when it has connected. */
+  mayBeSent = true
+  #controller = new AbortController()
+  #decoder = new TextDecoder()
+  #reader
+
+  async send({ origin }, { method, body, safety }, target, signedHeaders) {
+    // `fetch` sets the host itself.
+    const { host: _, ...headers } = signedHeaders
+    const request = {
+      method,
+      headers,
+      // Text would be labelled `text/plain`.
+      body: body && utf8(body),
+      cache: 'no-store',
+      redirect: 'manual',
+      signal: this.#controller.signal,
+    }
+    // Deno sends a request again if its connection breaks, unless the body is a stream.
+    if (globalThis.Deno && safety !== READ) request.body = ReadableStream.from([request.body])
+
+    const response = await fetch(origin + target, request)
+    this.#reader = response.body?.getReader()
+    return response
+  }
+
+  async read() {
+    const piece = await this.#reader?.read()
+    return piece?.value && this.#decoder.decode(piece.value, { stream: true })
+  }
+
+  abort(reason) {
+    this.#controller.abort(reason)
+  }
+}
