@@ -3,7 +3,7 @@
 use super::access::Caller;
 use super::dates::rfc3339;
 use super::error::{AdminError, AdminResult};
-use super::unused_fields::check_body;
+use super::unused_fields::{check_body, check_names};
 use super::{Admin, audit};
 use actix_web::web::Bytes;
 use actix_web::{HttpRequest, HttpResponse};
@@ -126,6 +126,7 @@ impl AdminCall {
     /// Parses the body, and refuses fields that `T` lacks. `T` must serialise each field that is
     /// not `None`.
     pub(super) fn body<T: DeserializeOwned + Serialize>(&self) -> Result<T, AdminError> {
+        check_names(&self.body)?;
         let parsed: T =
             serde_json::from_slice(&self.body).map_err(|e| AdminError::Body(e.to_string()))?;
         let fields = serde_json::json!(parsed);

@@ -6,7 +6,7 @@ use super::endpoint::{Endpoint, SuccessResponse};
 use super::error::{AdminError, AdminResult};
 use super::limits::BODY_TIMEOUT;
 use super::state::Admin;
-use super::unused_fields::check_body;
+use super::unused_fields::{check_body, check_names};
 use super::{audit, handlers};
 use actix_http::{Request, RequestHead, Response};
 use actix_web::body::BoxBody;
@@ -250,6 +250,7 @@ fn check_request(
     if is_opaque || endpoint.request_body.is_some() {
         Ok(())
     } else {
+        check_names(body)?;
         check_body(body, &Value::Null)
     }
 }

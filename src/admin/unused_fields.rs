@@ -2,7 +2,7 @@
 //! misspelt `dryRun` a real change.
 
 use super::error::AdminError;
-use serde_json::Value;
+use serde_json::{Deserializer, Value};
 
 /// Checks a JSON body against what was `parsed` from it. A field that is `null` counts as absent.
 ///
@@ -20,6 +20,26 @@ pub(super) fn check_body(body: &[u8], parsed: &Value) -> Result<(), AdminError> 
             name,
         })
     })
+}
+
+/// Must precede the parsing of a body into anything that holds a [`Value`].
+///
+/// Under a reserved field name, `serde_json` takes a string for a further document, and counts its
+/// depth from zero. A body of such documents inside each other would overflow the stack.
+pub(super) fn check_names(mut body: &[u8]) -> Result<(), AdminError> {
+    while let Some(start) = body.iter().position(|byte| *byte == b'"') {
+        let mut strings = Deserializer::from_slice(&body[start..]).into_iter::<String>();
+        let name = strings.next().transpose();
+        let name = name.map_err(|error| AdminError::Body(error.to_string()))?;
+        if let Some(name) = name.filter(|name| name.starts_with("$serde_json::")) {
+            return Err(AdminError::Unused {
+                kind: "field",
+                name,
+            });
+        }
+        body = &body[start + strings.byte_offset()..];
+    }
+    Ok(())
 }
 
 /// The path of the first field that parsing dropped. The parser of `given` has bounded its depth.

@@ -44,6 +44,22 @@ fn child_of(node: &Node, token: &str) -> String {
 }
 
 #[test]
+fn documents_inside_the_strings_of_a_body_do_not_overflow_the_stack() {
+    let node = Node::dev();
+    let token = new_token(&node, "*");
+    let nested = (0..150).fold("1".to_owned(), |inner, _| {
+        let inner = inner.replace('\\', r"\u005c").replace('"', r"\u0022");
+        let object = format!(r#"{{"\u0024serde_json::private::RawValue":"{inner}"}}"#);
+        ["[".repeat(120), object, "]".repeat(120)].concat()
+    });
+
+    for (method, path) in [("POST", "/v2/CreateKey"), ("GET", "/v2/ListKeys")] {
+        let request = with_token(method, path, &token).with_body(format!(r#"{{"a":{nested}}}"#));
+        send(&node, &request).expect(400);
+    }
+}
+
+#[test]
 fn a_token_is_deleted_with_its_descendants_even_if_one_in_between_is_gone() {
     let node = Node::dev();
     let root = new_token(&node, "*");
