@@ -88,10 +88,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Requests through {{ $labels.instance }} find too few replicas
+      # The entries of a pipeline are counted as calls, so its own 200 would dilute their errors.
       - alert: TroupeErrors
         expr: |
           sum by (instance) (rate(api_k2v_error_counter{status_code=~"5.."}[5m]))
-            / sum by (instance) (rate(api_k2v_request_counter[5m])) > 0.01
+            / sum by (instance) (rate(api_k2v_request_counter{api_endpoint!="Pipeline"}[5m])) > 0.01
         for: 5m
         labels: {severity: warning}
         annotations:

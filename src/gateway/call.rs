@@ -29,6 +29,8 @@ pub enum Call {
     Watch,
     /// The end of the temporary credentials for one prefix.
     Revoke,
+    /// Independent ReadItems and Transacts in one request.
+    Pipeline,
 }
 
 /// What a key must be allowed to do.
@@ -40,7 +42,7 @@ pub enum Access {
 
 impl Call {
     /// The permission that the call takes. Permission to read is enough for Revoke, and for a
-    /// Transact without writes.
+    /// Transact or a Pipeline without writes.
     pub(crate) fn access(self) -> Access {
         match self {
             Call::ReadItem
@@ -55,6 +57,7 @@ impl Call {
             | Call::DeleteBatch
             | Call::Take
             | Call::Revoke
+            | Call::Pipeline
             | Call::Transact => Access::Write,
         }
     }

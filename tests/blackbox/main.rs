@@ -53,6 +53,7 @@ mod model;
 mod operator;
 mod peers;
 mod permissions;
+mod pipeline;
 mod poll_item;
 mod poll_race;
 mod poll_range;

@@ -192,6 +192,13 @@ fn samples(token: &str) -> Vec<Sample> {
         ),
         post(
             None,
+            "pipeline",
+            json!({ "entries": [{ "pk": "p", "sk": "a" }] }),
+            "",
+            "entries",
+        ),
+        post(
+            None,
             "delete",
             range,
             "",

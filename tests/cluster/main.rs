@@ -32,6 +32,8 @@ mod leaders;
 mod membership;
 mod metrics;
 mod new_cluster;
+mod paused_machine;
+mod pipeline;
 mod prefixes;
 mod provisioning;
 mod quotas;

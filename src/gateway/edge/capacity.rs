@@ -20,8 +20,8 @@ pub const PROBES: Account = Account::of_key(*b"health probe");
 pub struct Capacity {
     pub(super) connections_max: usize,
     open: AtomicUsize,
-    /// One unit for each verified request.
-    requests: Arc<Budget>,
+    /// One unit for each verified request, and for each further entry of a pipeline.
+    pub(super) requests: Arc<Budget>,
     /// Polls count here too, so that an account whose polls are at their limit can still write.
     pub(super) polls: Arc<Budget>,
 }

@@ -3,6 +3,7 @@
 use super::capacity::{Purpose, ShareUsedUp};
 use super::link::{Claim, ClientLink, Credential, RequestNumber};
 use crate::budget::{BudgetExhausted, Payer, RequestActivity, Share};
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 use troupe_base::account::Account;
@@ -47,13 +48,27 @@ impl RequestHandle {
         )
     }
 
-    /// Counts the request as `polls` further polls, for the memory that it keeps while it waits.
-    pub(crate) fn weigh(&self, account: Account, polls: usize) -> Result<Share, ShareUsedUp> {
+    /// Counts the request as `count` further ones of this purpose: a watch for the memory that it
+    /// keeps while it waits, and a pipeline for its entries.
+    pub(crate) fn weigh(
+        &self,
+        account: Account,
+        purpose: Purpose,
+        count: usize,
+    ) -> Result<Share, ShareUsedUp> {
         let link = self.link.upgrade().ok_or(ShareUsedUp)?;
-        link.capacity
-            .polls
-            .take(self.payer(account), polls)
+        let budget = match purpose {
+            Purpose::Poll => &link.capacity.polls,
+            Purpose::Call | Purpose::Read => &link.capacity.requests,
+        };
+        budget
+            .take(self.payer(account), count)
             .map_err(|BudgetExhausted| ShareUsedUp)
+    }
+
+    /// The peer of the request's connection; `None` for a Unix socket.
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        self.link.upgrade()?.address
     }
 
     /// `None` if the request has ended, or has no claim yet.

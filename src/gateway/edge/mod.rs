@@ -46,6 +46,7 @@ pub(crate) use link::Credential;
 pub use registry::Registry;
 pub(crate) use request::handle;
 pub use request::{claim, client_address};
+pub(crate) use server::adopt_traceparent;
 pub use server::{Listener, NOT_APPLIED, requests, serve};
 pub use shedding::ClientNetwork;
 pub use stream::Stream;

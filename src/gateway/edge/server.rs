@@ -487,11 +487,18 @@ fn context_of(request: &Request) -> RequestContext {
     let context = RequestContext::new(CorrelationId(rand::random::<u64>().to_ne_bytes()));
     let mut lines = request.headers().get_all(&TRACEPARENT);
     if let (Some(line), None) = (lines.next(), lines.next())
-        && let Some(traceparent) = line.to_str().ok().and_then(valid_traceparent)
+        && let Ok(text) = line.to_str()
     {
-        context.enter(|| set_current_traceparent(traceparent));
+        adopt_traceparent(&context, text);
     }
     context
+}
+
+/// Makes `text` the `traceparent` of `context`, if it is one.
+pub(crate) fn adopt_traceparent(context: &RequestContext, text: &str) {
+    if let Some(traceparent) = valid_traceparent(text) {
+        context.enter(|| set_current_traceparent(traceparent));
+    }
 }
 
 /// Adds the request's id and the other common headers to a refusal.

@@ -234,6 +234,10 @@ pub enum ApiError {
     TransactionUnknown(WriteError),
     #[error("a transaction must {rule}")]
     Transaction { rule: &'static str },
+    #[error(
+        "the signature of a pipeline must cover its body: sign the body's SHA-256, not UNSIGNED-PAYLOAD"
+    )]
+    UnsignedPipeline,
     /// The fields of an operation do not go together.
     #[error("the operation is invalid: {rule}")]
     Operation { rule: &'static str },
@@ -329,6 +333,7 @@ impl ApiError {
             | E::IfField
             | E::TakeLimit
             | E::Transaction { .. }
+            | E::UnsignedPipeline
             | E::Operation { .. }
             | E::Field { .. }
             | E::Duration { .. }

@@ -22,6 +22,7 @@ use actix_web::http::header::ETAG;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use std::fmt;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -108,6 +109,11 @@ impl Requester {
     /// The same signer, with the request that ends if its shares are taken away.
     pub(super) fn of_request(self, request: Option<RequestHandle>) -> Requester {
         Requester { request, ..self }
+    }
+
+    /// The peer of its connection; `None` for a Unix socket.
+    pub(super) fn address(&self) -> Option<IpAddr> {
+        self.request.as_ref()?.address()
     }
 
     pub(super) fn payer(&self) -> Payer {
@@ -410,6 +416,10 @@ impl Grant {
         self.terms.requester.key
     }
 
+    pub(super) fn access(&self) -> Access {
+        self.terms.access
+    }
+
     /// Who was admitted.
     pub(crate) fn requester(&self) -> &Requester {
         &self.terms.requester
@@ -464,13 +474,13 @@ impl Grant {
             .map_err(|ShareUsedUp| ApiError::ShareUsedUp)
     }
 
-    /// Counts the request as `polls` further polls.
-    pub(super) fn weigh(&self, polls: usize) -> Result<Option<Share>, ApiError> {
+    /// Counts the request as `count` further ones of this purpose.
+    pub(super) fn weigh(&self, purpose: Purpose, count: usize) -> Result<Option<Share>, ApiError> {
         let requester = &self.terms.requester;
         let share = requester
             .request
             .as_ref()
-            .map(|request| request.weigh(requester.account(), polls));
+            .map(|request| request.weigh(requester.account(), purpose, count));
         share
             .transpose()
             .map_err(|ShareUsedUp| ApiError::ShareUsedUp)

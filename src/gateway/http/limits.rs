@@ -72,6 +72,18 @@ pub(crate) const TAKE_BYTES_PER_ITEM: usize = 16 << 10;
 /// are more, it reserves more and starts again.
 pub(crate) const RESULT_BYTES_ESTIMATE: usize = 1 << 10;
 
+/// Entries of one Pipeline. With so many, the request's own cost no longer matters. Beyond it: 400.
+pub(crate) const PIPELINE_ENTRIES_MAX: usize = 64;
+
+/// The body of a Pipeline, in bytes: far below the 1 MiB that proxies usually allow, and parsed
+/// without holding up a worker. Beyond it: 413.
+pub(crate) const PIPELINE_BODY_BYTES_MAX: usize = 128 << 10;
+
+/// The memory that is reserved for an entry besides its keys and operations, in bytes: for its task,
+/// and for the largest answer that needs no share, in base64. Without room, all entries are answered
+/// with `alone`.
+pub(crate) const PIPELINE_ENTRY_BYTES: usize = 32 << 10;
+
 /// Random hex digits of a request id. With 96 bits, ids of the same millisecond do not collide.
 /// Outside it: 400.
 pub(crate) const REQUEST_ID_DIGITS: RangeInclusive<usize> = 24..=64;

@@ -7,7 +7,7 @@ use super::limits::{DENIAL_KEY_CHARS, REFUSAL_DETAIL_CHARS};
 use super::query::Query;
 use super::route::{Target, route};
 use super::sigv4::{Mismatch, RequestHead, SigV4Error, claimed_key_id};
-use crate::call::Access;
+use crate::call::{Access, Call};
 use crate::metrics::top::partition_digest;
 use crate::metrics::{CallKind, CallMetrics, NotedRequest, Top};
 use actix_web::http::StatusCode;
@@ -50,6 +50,11 @@ impl RequestLog {
     /// Records a request whose response begins now.
     pub(super) fn answered(&self, asked: &RequestInfo<'_>, status: u16, took: Duration) {
         self.metrics.answered(asked.call, status, took);
+        if asked.call == CallKind::Call(Call::Pipeline) && status == 200 {
+            // Each of its entries is recorded as a request.
+            return;
+        }
+
         self.metrics
             .activity
             .count((!asked.is_poll).then_some(took));

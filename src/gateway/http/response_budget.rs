@@ -18,14 +18,15 @@ use troupe_replication::Replicas;
 /// One request's view of the memory budget for responses.
 #[derive(Debug, Clone)]
 pub struct ResponseBudget {
-    answers: Arc<Budget>,
+    /// `None` if the response must do without a share.
+    answers: Option<Arc<Budget>>,
     payer: Payer,
 }
 
 impl ResponseBudget {
-    pub(crate) fn new(answers: &Arc<Budget>, payer: Payer) -> ResponseBudget {
+    pub(crate) fn new(answers: Option<&Arc<Budget>>, payer: Payer) -> ResponseBudget {
         ResponseBudget {
-            answers: Arc::clone(answers),
+            answers: answers.cloned(),
             payer,
         }
     }
@@ -33,7 +34,7 @@ impl ResponseBudget {
     /// A budget of `bytes_max` with one payer, apart from the clients' budget.
     pub fn separate(bytes_max: usize) -> ResponseBudget {
         ResponseBudget {
-            answers: Budget::new(2 * bytes_max, bytes_max),
+            answers: Some(Budget::new(2 * bytes_max, bytes_max)),
             payer: Payer::STRANGER,
         }
     }
@@ -43,7 +44,8 @@ impl ResponseBudget {
     /// # Errors
     /// [`ApiError::AnswersBusy`]
     pub(crate) async fn estimate(&self, bytes: usize) -> Result<Share, ApiError> {
-        self.answers
+        let answers = self.answers.as_ref().ok_or(ApiError::AnswersBusy)?;
+        answers
             .estimate(self.payer.clone(), bytes)
             .await
             .map_err(|_| ApiError::AnswersBusy)

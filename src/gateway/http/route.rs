@@ -40,6 +40,8 @@ pub enum RouteError {
         "'?watch' needs GET or POST /<bucket>, and no other keyword: name partitions in 'partitions'"
     )]
     Watch,
+    #[error("'?pipeline' needs POST /<bucket>: each entry names its partition in 'pk'")]
+    Pipeline,
     #[error("{method} is not a K2V method: use GET, HEAD, PUT, DELETE, POST or SEARCH")]
     Method { method: String },
 }
@@ -78,6 +80,8 @@ pub fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Cal
     // The first arm that fits decides, so a keyword that is misplaced is refused before the method
     // alone could select a call.
     match (method, has_partition) {
+        ("POST", false) if query.has_pipeline => Ok(Call::Pipeline),
+        _ if query.has_pipeline => Err(RouteError::Pipeline),
         ("POST", false) if query.has_revoke => Ok(Call::Revoke),
         ("POST", true)
             if query.has_transact && !query.has_take && !query.has_watch && !has_other_keyword =>
@@ -154,6 +158,7 @@ mod tests {
         check("POST /b?watch", Ok(Call::Watch));
         check("POST /b/pk?transact", Ok(Call::Transact));
         check("POST /b?revoke", Ok(Call::Revoke));
+        check("POST /b?pipeline", Ok(Call::Pipeline));
         check("POST /b", Ok(Call::InsertBatch));
         check("SEARCH /b", Ok(Call::ReadBatch));
         check("POST /b?search", Ok(Call::ReadBatch));
@@ -202,6 +207,7 @@ mod tests {
             "POST /b/pk?transact&take",
             Err(RouteError::PostOnPartition("transact")),
         );
+        check("POST /b/pk?pipeline", Err(RouteError::Pipeline));
         check("PUT /b", Err(RouteError::NoPartition));
         check("SEARCH /b?poll_range", Err(RouteError::NoPartition));
         check("POST /b?search&delete", Err(RouteError::Keywords));

@@ -22,10 +22,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use troupe_control::{Control, ControlSnapshot};
 
+/// Charges a call whose body has `bytes`, unless its caller has to wait. A pipeline is only checked,
+/// because each of its entries pays for itself.
+pub(super) fn admit(
+    rates: &RateLimiter,
+    grant: &Grant,
+    call: Call,
+    bytes: Option<u64>,
+) -> Result<(), RateExceeded> {
+    let usage = usage(grant, call, bytes);
+    if call == Call::Pipeline {
+        rates.check(&grant.allowance(), usage)
+    } else {
+        rates.admit(&grant.allowance(), usage)
+    }
+}
+
 /// What a request with a body of `bytes` uses. A key that has used up its rates can still revoke.
 pub(super) fn usage(grant: &Grant, call: Call, bytes: Option<u64>) -> Usage {
     if call == Call::Revoke && !grant.requester().account().is_user() {
         Usage::Admitted(0)
+    } else if call == Call::Pipeline {
+        // The least that one of its entries can use.
+        Usage::Request(Some(0))
     } else {
         Usage::Request(bytes)
     }

@@ -19,7 +19,7 @@ pub(crate) const NON_MONOTONIC_HEADER: HeaderName =
 
 /// The names of all query parameters and JSON fields, and of the conditions, in lower case and
 /// without separators.
-const NAMES: [&str; 52] = [
+const NAMES: [&str; 54] = [
     "add",
     "allpartitions",
     "causalitytoken",
@@ -29,6 +29,7 @@ const NAMES: [&str; 52] = [
     "delete",
     "end",
     "enqueue",
+    "entries",
     "etag",
     "etags",
     "expires",
@@ -47,6 +48,7 @@ const NAMES: [&str; 52] = [
     "ops",
     "partitionkey",
     "partitions",
+    "pipeline",
     "pk",
     "pollrange",
     "prefix",
@@ -165,6 +167,7 @@ fn parameters(call: Call, method: &str) -> &'static [&'static str] {
         Call::PollRange => &["poll_range"],
         Call::Take => &["take"],
         Call::Revoke => &["revoke"],
+        Call::Pipeline => &["pipeline"],
         Call::Transact => &["transact", "stamp"],
         Call::Watch if method == "POST" => &["watch"],
         Call::Watch => &["watch", "partitions", "prefix", "last_event_id"],
@@ -183,6 +186,7 @@ fn takes_header(call: Call, name: &HeaderName) -> bool {
         | Call::DeleteBatch
         | Call::Take
         | Call::Revoke
+        | Call::Pipeline
         | Call::Transact => false,
     }
 }

@@ -19,7 +19,7 @@ pub enum CallKind {
 }
 
 /// By [`CallKind::index`], as Garage names them.
-const NAMES: [&str; 15] = [
+const NAMES: [&str; 16] = [
     "ReadItem",
     "PollItem",
     "InsertItem",
@@ -35,6 +35,7 @@ const NAMES: [&str; 15] = [
     "Watch",
     "Transact",
     "Revoke",
+    "Pipeline",
 ];
 
 impl CallKind {
@@ -60,6 +61,7 @@ impl CallKind {
             CallKind::Call(Call::Watch) => 12,
             CallKind::Call(Call::Transact) => 13,
             CallKind::Call(Call::Revoke) => 14,
+            CallKind::Call(Call::Pipeline) => 15,
         }
     }
 }

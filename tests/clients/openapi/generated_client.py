@@ -86,6 +86,16 @@ def transactions():
     assert (check_fields(job).name, job.attempts) == ("job", 1)
 
 
+def pipeline():
+    entries = [
+        models.PipelineEntry(pk="generated jobs", sk="missing"),
+        models.PipelineEntry(pk="generated jobs", transact={"ops": [{"sk": "n", "add": 1}]}),
+    ]
+    text = call("pipeline", 200, body=models.PipelineQuery(entries=entries)).content
+    lines = [check_fields(models.PipelineLine.from_dict(json.loads(line))) for line in text.splitlines()]
+    assert {line.index: line.status for line in lines} == {0: 404, 1: 200}
+
+
 def watch():
     # The generated function would wait for the end of the response, so only its request is used.
     for request in [
@@ -102,6 +112,7 @@ def watch():
 single_items()
 batches()
 transactions()
+pipeline()
 watch()
 call("revoke", 204, body=models.RevokeQuery(prefix="generated/"))
 assert check_fields(operation("read_limits").sync(client=client)).sort_key_bytes_max == 1024

@@ -28,6 +28,7 @@ pub mod network;
 mod node;
 pub mod percent;
 mod permit;
+mod pipeline;
 mod process;
 mod request;
 mod response;

@@ -12,7 +12,8 @@ use troupe_control::ControlSnapshot;
 use troupe_gateway::call::Access;
 use troupe_gateway::http::k2v::{
     Accept, BucketEventIds, ListEventIds, WatchQuery, parse_delete_batch, parse_insert_batch,
-    parse_poll_range, parse_read_batch, parse_read_index, parse_revoke, parse_take, parse_transact,
+    parse_pipeline, parse_poll_range, parse_read_batch, parse_read_index, parse_revoke, parse_take,
+    parse_transact,
 };
 use troupe_gateway::http::sigv4::{Authenticated, PayloadCheck};
 use troupe_gateway::http::{ApiError, Grant, Query, Requester, Target, check_head, route};
@@ -33,6 +34,7 @@ pub(crate) fn parse_bodies(body: &[u8], tokens: &TokenKey) {
     let _ = parse_delete_batch(body, grant).map_err(|e| e.to_string());
     let _ = parse_revoke(body, Default::default()).map_err(|e| e.to_string());
     check_watch(WatchQuery::from_body(body));
+    check_pipeline(body);
     if let Ok(partition) = grant.partition("pk") {
         let _ = parse_poll_range(body, &partition, tokens).map_err(|e| e.to_string());
         let _ = parse_take(body, grant, partition.clone()).map_err(|e| e.to_string());
@@ -104,6 +106,20 @@ fn stamp_of(nodes: u8) -> HistoryStamp {
         },
         idle_since: None,
         issued: WallMs(0),
+    }
+}
+
+/// No key may turn an entry into another call, or lead it to another bucket.
+fn check_pipeline(body: &[u8]) {
+    let entries = parse_pipeline(&body.to_vec().into(), BUCKET_NAME).map_err(|e| e.to_string());
+    for entry in entries.iter().flatten() {
+        if let Ok(target) = Target::parse(&entry.raw_path)
+            && let Ok(query) = Query::parse(&entry.raw_query)
+            && let Ok(call) = route(entry.method, &target, &query)
+        {
+            assert_eq!(call, entry.call);
+            assert_eq!(entry.raw_path.split('/').nth(1), Some(BUCKET_NAME));
+        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! The `Accept` header: in which of its two forms a client takes an item.
 
-use actix_web::HttpRequest;
-use actix_web::http::header::ACCEPT;
+use actix_web::http::header::{ACCEPT, HeaderMap};
 
 /// The response form that a client accepts or prefers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,9 +22,9 @@ const JSON: &str = "application/json";
 const OCTETS: &str = "application/octet-stream";
 
 impl Accept {
-    pub(crate) fn of(head: &HttpRequest) -> Result<Accept, NotAcceptable> {
+    pub(crate) fn of(headers: &HeaderMap) -> Result<Accept, NotAcceptable> {
         Accept::parse(
-            head.headers()
+            headers
                 .get_all(ACCEPT)
                 .filter_map(|value| value.to_str().ok()),
         )

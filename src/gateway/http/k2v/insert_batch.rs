@@ -140,7 +140,7 @@ fn serve_conditional(
         request.count(Some(&transaction.partition));
     }
 
-    let transactor = service.transactor(&request.grant);
+    let transactor = service.transactor(request, &request.grant);
     let tokens = request.control.token_key.clone();
     let wants_tokens = request.query.has_tokens;
     Outcome::later(async move {

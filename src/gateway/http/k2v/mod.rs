@@ -12,6 +12,7 @@ mod item_json;
 pub(super) mod item_version;
 pub(crate) mod listing;
 mod pages;
+pub(super) mod pipeline;
 mod poll;
 mod poll_range;
 mod quotas;
@@ -27,7 +28,7 @@ mod service;
 mod stamp;
 mod take;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 mod transact;
 mod transactor;
 mod watch;
@@ -37,12 +38,13 @@ pub use delete_batch::parse_delete_batch;
 pub use expiry::requested_expiry;
 pub use insert_batch::parse_insert_batch;
 pub use listing::Listing;
+pub use pipeline::{PipelineEntry, parse_pipeline};
 pub use poll_range::parse_poll_range;
 pub use read_batch::parse_read_batch;
 pub use read_index::parse_read_index;
 pub use revoke::parse_revoke;
 pub use seconds::Seconds;
-pub(crate) use service::{Admitted, Outcome, Service};
+pub(crate) use service::{Admitted, Outcome, Service, unbuffered_ok};
 pub use take::parse_take;
 pub use transact::parse_transact;
 pub use transactor::{set_if, transaction_of};
@@ -79,13 +81,14 @@ pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         }
         Call::Watch => Box::pin(watch::serve(service, request)).await,
         Call::PollRange => Box::pin(poll_range::serve(service, request)).await,
+        Call::Pipeline => unreachable!("the gateway admits its entries instead"),
     }
 }
 
 /// InsertItem: the body becomes a new value, which overwrites what the causality token covers, or
 /// all that a condition was checked against.
 pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
-    let condition = Preconditions::of(request.head.headers())?.into_condition()?;
+    let condition = Preconditions::of(request.head.headers)?.into_condition()?;
     let expiry = expiry_of_query(&request.query, || service.replicas.time().now())?;
     service.write_item(
         request,
@@ -97,7 +100,7 @@ pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<Outcom
 /// DeleteItem: a tombstone, which overwrites what the causality token covers, or all that a
 /// condition was checked against.
 pub(super) fn delete(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
-    let condition = Preconditions::of(request.head.headers())?.into_condition()?;
+    let condition = Preconditions::of(request.head.headers)?.into_condition()?;
     if condition.is_none() && request.token()?.is_none() {
         return Err(ApiError::Header {
             name: "x-garage-causality-token",

@@ -26,7 +26,7 @@ const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream")
 /// Responds with the item's current state.
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let item = RequestedItem::new(service, request)?;
-    let preconditions = Preconditions::of(request.head.headers())?;
+    let preconditions = Preconditions::of(request.head.headers)?;
     Outcome::later(async move {
         let respond = |state: &Item<'_>| item.respond_on(&preconditions, state);
         let ((response, _), share) = item
@@ -49,7 +49,7 @@ struct RequestedItem {
 
 impl RequestedItem {
     fn new(service: &Service, request: &Admitted<'_>) -> Result<RequestedItem, ApiError> {
-        let accept = Accept::of(request.head)?;
+        let accept = Accept::of(request.head.headers)?;
         let (partition, sort_key) = request.item()?;
         Ok(RequestedItem {
             key: ItemKey {

@@ -2,7 +2,6 @@
 
 use super::request::{null_is_false, parse};
 use super::service::{Admitted, Outcome, Service, despite_hang_up};
-use crate::edge;
 use crate::http::error::ApiError;
 use actix_web::HttpResponse;
 use serde::Deserialize;
@@ -70,7 +69,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let initiator = Initiator {
         who: "key".to_owned(),
         via: "k2v",
-        from: edge::client_address(request.head),
+        from: request.grant.requester().address(),
     };
     let line = initiator.begin("RevokeCredentials");
     line.note_fields(json!({

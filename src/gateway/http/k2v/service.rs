@@ -15,13 +15,14 @@ use crate::http::limits::QUERIES_PER_REQUEST;
 use crate::http::query::Query;
 use crate::http::response_budget::ResponseBudget;
 use crate::http::route::Target;
+use crate::http::sigv4::RequestHead;
 use crate::http::words::NON_MONOTONIC_HEADER;
 use crate::metrics::Top;
 use crate::rate::{RateLimiter, Usage};
 use actix_web::body::MessageBody;
 use actix_web::http::StatusCode;
-use actix_web::http::header::{CONTENT_TYPE, HeaderValue};
-use actix_web::{HttpRequest, HttpResponse};
+use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderValue};
+use actix_web::{HttpResponse, HttpResponseBuilder};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use std::cell::OnceCell;
@@ -43,6 +44,16 @@ pub(super) fn json_ok(body: impl MessageBody + 'static) -> HttpResponse {
     HttpResponse::Ok()
         .insert_header((CONTENT_TYPE, JSON))
         .body(body)
+}
+
+/// Begins a stream whose parts must reach the client at once. Proxies must neither cache nor compress
+/// it, and nginx must not buffer it.
+pub(crate) fn unbuffered_ok(content_type: &'static str) -> HttpResponseBuilder {
+    HttpResponse::Ok()
+        .insert_header((CONTENT_TYPE, content_type))
+        .insert_header((CACHE_CONTROL, "no-store, no-transform"))
+        .insert_header(("x-accel-buffering", "no"))
+        .take()
 }
 
 /// What calls are served with.
@@ -70,11 +81,14 @@ pub(crate) struct Admitted<'r> {
     pub(crate) target: Target<'r>,
     pub(crate) query: Query<'r>,
     /// The head, for the headers that only some calls look at.
-    pub(crate) head: &'r HttpRequest,
+    pub(crate) head: &'r RequestHead<'r, HeaderMap>,
     /// The whole body.
     pub(crate) body: &'r Bytes,
     /// Whether the request is a presigned URL that lets its holder choose the body.
     pub(crate) is_body_open: bool,
+    /// Whether it is an entry of a pipeline. Its answer then gets no share of memory, so that it
+    /// neither holds up its neighbours nor waits for memory that they hold.
+    pub(crate) is_entry: bool,
     /// The control plane that the request was authorised by.
     pub(crate) control: &'r ControlSnapshot,
     /// The node's region, which every error names.
@@ -195,7 +209,7 @@ impl Admitted<'_> {
     }
 
     pub(super) fn token(&self) -> Result<Option<&str>, ApiError> {
-        let mut tokens = self.head.headers().get_all(TOKEN_HEADER);
+        let mut tokens = self.head.headers.get_all(TOKEN_HEADER);
         let rule = |rule| ApiError::Header {
             name: "x-garage-causality-token",
             rule,
@@ -213,7 +227,8 @@ impl Admitted<'_> {
 
 impl Service {
     pub(super) fn response_budget(&self, request: &Admitted<'_>) -> ResponseBudget {
-        ResponseBudget::new(&self.answers, request.grant.payer())
+        let answers = (!request.is_entry).then_some(&self.answers);
+        ResponseBudget::new(answers, request.grant.payer())
     }
 
     /// The origin of the request's bucket, for a cursor that was not issued here. It is not counted
@@ -232,13 +247,13 @@ impl Service {
         }
     }
 
-    /// Runs transactions with this permission.
-    pub(super) fn transactor(&self, grant: &Grant) -> Transactor {
+    /// Runs the transactions of a request with this permission.
+    pub(super) fn transactor(&self, request: &Admitted<'_>, grant: &Grant) -> Transactor {
         Transactor {
             replicas: self.replicas.clone(),
             control: self.control.clone(),
             grant: grant.clone(),
-            memory: ResponseBudget::new(&self.answers, grant.payer()),
+            memory: self.response_budget(request),
         }
     }
 
@@ -246,7 +261,7 @@ impl Service {
     pub(super) fn readers(&self, request: &Admitted<'_>) -> Result<Replicas, ApiError> {
         let mut values = request
             .head
-            .headers()
+            .headers
             .get_all(NON_MONOTONIC_HEADER)
             .map(HeaderValue::as_bytes);
         match (values.next(), values.next()) {
@@ -338,7 +353,7 @@ impl Service {
         };
         let [ttl, expires] =
             [&query.ttl, &query.expires].map(|word| word.as_deref().unwrap_or_default().as_bytes());
-        let method = request.head.method().as_str().as_bytes();
+        let method = request.head.method.as_bytes();
         let content = [
             method,
             sort_key.as_str().as_bytes(),
@@ -354,7 +369,7 @@ impl Service {
             once,
             vec![set_if(sort_key.clone(), condition, value)],
         );
-        let transactor = self.transactor(&request.grant);
+        let transactor = self.transactor(request, &request.grant);
         let tokens = request.control.token_key.clone();
 
         Outcome::later(async move {

@@ -15,6 +15,7 @@ use crate::http::limits::{POLL_TIMEOUT_S_MAX, TAKE_BYTES_PER_ITEM};
 use crate::http::response_budget::attach_share_if_any;
 use actix_web::HttpResponse;
 use serde::Deserialize;
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::ids::{Partition, SortKey};
@@ -39,7 +40,10 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         service.replicas.time().now().latest?;
     }
     let is_poll = !take.wait.is_zero();
-    let answer = Box::pin(take.run(service.transactor(&request.grant), service.stopping.clone()));
+    let answer = Box::pin(take.run(
+        service.transactor(request, &request.grant),
+        service.stopping.clone(),
+    ));
     Ok(Outcome::Revised {
         grant: request.grant.clone(),
         is_poll,
@@ -192,11 +196,21 @@ pub fn parse_take(
         wait.ms_within("wait", 0..=POLL_TIMEOUT_S_MAX * 1000)
     })?;
 
+    // All fields but `wait`: a client ends its wait by repeating the take without one.
+    let content = json!([
+        listing.prefix,
+        listing.start,
+        listing.end,
+        listing.limit,
+        listing.reverse,
+        take.single_item,
+        take.lease.map(Seconds::ms),
+    ]);
     let once = idempotency(
         take.id.as_deref(),
         grant.key(),
         partition.hash,
-        &[b"Take", body],
+        &[b"Take", content.to_string().as_bytes()],
     )?;
     let wait_ms = wait_ms.min(once.map_or(u64::MAX, wait_ms_max));
 

@@ -4,8 +4,8 @@
 use super::item_version::TOKEN_HEADER;
 use super::request::parse;
 use super::{
-    Admitted, Outcome, Service, delete_batch, insert_batch, poll_range, read_batch, revoke, serve,
-    take, transact, watch,
+    Admitted, Outcome, Service, delete_batch, insert_batch, pipeline, poll_range, read_batch,
+    revoke, serve, take, transact, watch,
 };
 use crate::budget::Budgets;
 use crate::call::Access;
@@ -15,7 +15,7 @@ use crate::http::item_limits;
 use crate::http::limits::*;
 use crate::http::query::Query;
 use crate::http::route::{Target, route};
-use crate::http::sigv4::{Authenticated, PayloadCheck};
+use crate::http::sigv4::{Authenticated, PayloadCheck, RequestHead};
 use crate::http::words::is_word;
 use crate::metrics::Top;
 use actix::Arbiter;
@@ -51,27 +51,27 @@ use troupe_test_kit::no_peers::NoPeers;
 use troupe_test_kit::store::memory_store;
 use troupe_transport::{Peers, Services, Subsystem};
 
-const NODE: NodeId = NodeId([1; 32]);
+pub(crate) const NODE: NodeId = NodeId([1; 32]);
 
 /// The key of the call under test, which the test may revoke.
-const CALLER: KeyId = KeyId::from_random([1; 12]);
+pub(crate) const CALLER: KeyId = KeyId::from_random([1; 12]);
 
 /// The key that prepares and inspects the bucket.
 const OWNER: KeyId = KeyId::from_random([2; 12]);
 
-const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 
 type Answer = LocalBoxFuture<'static, Result<HttpResponse, ApiError>>;
 
 /// A node with the bucket `app`, whose partition `p` has items.
-struct Scene {
-    service: Service,
+pub(crate) struct Scene {
+    pub(crate) service: Service,
 }
 
 impl Scene {
-    async fn with_items(count: usize) -> Scene {
+    pub(crate) async fn with_items(count: usize) -> Scene {
         let peers = NoPeers::peers();
         let (shards, committer) = start_shards(NODE, &peers);
         let control = provisioned_control(committer).await;
@@ -106,7 +106,7 @@ impl Scene {
     }
 
     /// Three nodes that hold every shard, [`ROUND_TRIP`] apart. They share one control plane.
-    async fn three_sites() -> ([Scene; 3], MemoryNetwork) {
+    pub(crate) async fn three_sites() -> ([Scene; 3], MemoryNetwork) {
         tokio::time::pause();
         simulate_clocks(wall_now());
         let service = Scene::with_items(0).await.service;
@@ -192,26 +192,15 @@ impl Scene {
         let query = Query::parse(head.query_string()).unwrap();
         let call = route(method.as_str(), &target, &query).unwrap();
         let control = self.service.control.snapshot();
-        let signed = Authenticated {
-            key,
-            session_token: None,
-            url_expires_s: None,
-            payload: PayloadCheck::Unsigned,
-        };
         let admitted = Admitted {
             call,
-            grant: Grant::new(
-                &control,
-                &Requester::new(&signed, &control).unwrap(),
-                "app",
-                call.access(),
-            )
-            .unwrap(),
+            grant: self.grant(key, call.access()),
             target,
             query,
-            head: &head,
+            head: &RequestHead::of(&head),
             body: &body.to_string().into(),
             is_body_open: false,
+            is_entry: false,
             control: &control,
             region: "garage",
             top: &Top::default(),
@@ -224,7 +213,19 @@ impl Scene {
         }
     }
 
-    async fn revoke(&self) {
+    pub(crate) fn grant(&self, key: KeyId, access: Access) -> Grant {
+        let control = self.service.control.snapshot();
+        let signed = Authenticated {
+            key,
+            session_token: None,
+            url_expires_s: None,
+            payload: PayloadCheck::Unsigned,
+        };
+        let requester = Requester::new(&signed, &control).unwrap();
+        Grant::new(&control, &requester, "app", access).unwrap()
+    }
+
+    pub(crate) async fn revoke(&self) {
         self.service
             .control
             .change(Command::DeleteKey { id: CALLER })
@@ -232,7 +233,7 @@ impl Scene {
             .unwrap();
     }
 
-    async fn items(&self) -> usize {
+    pub(crate) async fn items(&self) -> usize {
         let answer = self
             .admit(OWNER, "/app?search", &json!([{ "partitionKey": "p" }]))
             .await
@@ -285,7 +286,7 @@ fn start_shards(node: NodeId, peers: &Peers) -> (Shards, CommitterHandle) {
 }
 
 /// In whole halves: a timer of the virtual clock is up to a millisecond late.
-fn round_trips_since(began: Instant) -> f64 {
+pub(crate) fn round_trips_since(began: Instant) -> f64 {
     began.elapsed().div_duration_f64(ROUND_TRIP / 2).floor() / 2.0
 }
 
@@ -325,7 +326,7 @@ async fn provisioned_control(committer: CommitterHandle) -> Control {
 }
 
 /// The seconds of silence, and the text that ends it.
-async fn next_chunk(stream: &mut BoxBody) -> (u64, String) {
+pub(crate) async fn next_chunk(stream: &mut BoxBody) -> (u64, String) {
     let asked = Instant::now();
     let chunk = std::future::poll_fn(|context| Pin::new(&mut *stream).poll_next(context));
     let chunk = tokio::time::timeout(60 * MINUTE, chunk)
@@ -1024,6 +1025,8 @@ fn request_bodies_are_described_with_the_fields_that_are_parsed() {
         ("BatchWrite", fields_of::<insert_batch::InsertItem<'_>>()),
         ("ReadQuery", fields_of::<read_batch::RawQuery>()),
         ("DeleteQuery", fields_of::<delete_batch::RawQuery>()),
+        ("PipelineQuery", fields_of::<pipeline::RawPipeline<'_>>()),
+        ("PipelineEntry", fields_of::<pipeline::RawEntry<'_>>()),
         ("PollQuery", fields_of::<poll_range::RawPoll>()),
         ("RevokeQuery", fields_of::<revoke::RawRevoke>()),
         ("TakeQuery", fields_of::<take::RawTake>()),
@@ -1057,6 +1060,8 @@ fn the_described_version_and_limits_are_those_of_the_program() {
         "conditionalBatchItems": CONDITIONAL_ITEMS_MAX,
         "batchQueries": BATCH_QUERIES_MAX,
         "takeItems": TAKE_ITEMS_MAX,
+        "pipelineEntries": PIPELINE_ENTRIES_MAX,
+        "pipelineBytes": PIPELINE_BODY_BYTES_MAX,
         "pollSeconds": POLL_TIMEOUT_S_MAX,
         "watchedPartitions": WATCH_PARTITIONS_MAX,
     });

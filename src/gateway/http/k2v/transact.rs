@@ -62,7 +62,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         request.count_as(Some(&transaction.partition), access);
     }
 
-    let transactor = service.transactor(&grant);
+    let transactor = service.transactor(request, &grant);
     let tokens = request.control.token_key.clone();
     let answer = async move {
         let outcome = transactor.run(&mut transaction).await;

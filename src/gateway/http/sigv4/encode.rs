@@ -5,7 +5,7 @@ use super::error::SigV4Error;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_encode};
 use std::borrow::Cow;
 
-const ESCAPED_IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
+pub(crate) const ESCAPED_IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')

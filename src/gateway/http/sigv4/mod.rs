@@ -34,7 +34,7 @@ mod tests;
 mod verifier;
 
 pub use diagnosis::{Mismatch, claimed_date_s, claimed_key_id, diagnose};
-pub(crate) use encode::escapes_are_complete;
+pub(crate) use encode::{ESCAPED_IN_QUERY, escapes_are_complete};
 pub use error::{MalformedPart, SigV4Error};
 pub use head::{HeaderSource, RequestHead};
 pub use payload::{BodyHash, PayloadCheck};

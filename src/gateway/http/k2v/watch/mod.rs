@@ -17,12 +17,12 @@ pub use list::ListEventIds;
 use super::request::{null_is_false, parse};
 use super::service::{Admitted, Outcome, Service};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
+use crate::edge::Purpose;
 use crate::http::error::ApiError;
 use crate::http::limits::{WATCH_PARTITIONS_MAX, WATCHED_PARTITION_BYTES};
 use crate::http::query::Query;
 use crate::http::response_budget::hold;
 use crate::http::words::LAST_EVENT_ID;
-use actix_web::http::Method;
 use bucket::BucketEvents;
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -34,7 +34,7 @@ use troupe_polls::feed::PartitionPosition;
 /// Only the request is checked here. Whatever fails later is an `error` event: an `EventSource`
 /// reconnects after a stream that ends, but gives up after any other status than 200.
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
-    let is_in_body = request.head.method() == Method::POST;
+    let is_in_body = request.head.method == "POST";
     let query = if is_in_body {
         WatchQuery::from_body(request.body)?
     } else {
@@ -44,7 +44,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     // A browser keeps its URL when it reconnects, so the header is the newer of the two.
     let header = request
         .head
-        .headers()
+        .headers
         .get(LAST_EVENT_ID)
         .map(|id| id.to_str().unwrap_or_default());
     let last_id = header
@@ -59,7 +59,9 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         }
         let prefix = request.grant.partition_prefix(asked)?;
         request.count(None);
-        let share = request.grant.weigh(last_id.len() / UNCOUNTED_BYTES_MAX)?;
+        let share = request
+            .grant
+            .weigh(Purpose::Poll, last_id.len() / UNCOUNTED_BYTES_MAX)?;
         let response = match BucketEvents::resume(service, request, prefix, last_id).await {
             Ok(source) => stream::respond(service, request, source),
             Err(error) => stream::fail(request, &error),
@@ -84,7 +86,9 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
 
     // A long list or id takes as much memory as several polls, and counts as so many.
     let bytes = last_id.len() + watched.iter().map(watched_bytes).sum::<usize>();
-    let share = request.grant.weigh(bytes / UNCOUNTED_BYTES_MAX)?;
+    let share = request
+        .grant
+        .weigh(Purpose::Poll, bytes / UNCOUNTED_BYTES_MAX)?;
 
     let layout_changes = service.control.layout_changes();
     let source = Rendered {

@@ -11,11 +11,10 @@ use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::k2v::pages::{PageEnd, Pages, next_page};
 use crate::http::k2v::rules::check_serving;
-use crate::http::k2v::service::{Admitted, Service};
+use crate::http::k2v::service::{Admitted, Service, unbuffered_ok};
 use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE};
 use crate::http::response_budget::ResponseBudget;
 use actix_web::body::MessageBody;
-use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use bytes::Bytes;
 use futures_util::stream::unfold;
@@ -94,7 +93,7 @@ pub(super) fn respond(
         control: service.control.clone(),
         stopping: service.stopping.clone(),
         region: request.region.to_owned(),
-        raw_path: request.head.uri().path().to_owned(),
+        raw_path: request.head.raw_path.to_owned(),
     };
     let chunks = unfold(Box::new(stream), async |mut stream| {
         let chunk = stream.next_chunk().await?;
@@ -106,22 +105,12 @@ pub(super) fn respond(
 /// A 200 response whose only event is an error.
 pub(super) fn fail(request: &Admitted<'_>, error: &ApiError) -> HttpResponse {
     request.grant.log_stream_failure(error);
-    head().body(error_event(
-        error,
-        request.region,
-        request.head.uri().path(),
-    ))
+    head().body(error_event(error, request.region, request.head.raw_path))
 }
 
 fn head() -> HttpResponseBuilder {
-    HttpResponse::Ok()
-        .insert_header((CONTENT_TYPE, "text/event-stream"))
-        // Proxies must neither cache nor compress the stream, and nginx must not buffer it.
-        .insert_header((CACHE_CONTROL, "no-store, no-transform"))
-        .insert_header(("x-accel-buffering", "no"))
-        // A stream ends only for a reason that also ends the use of its connection.
-        .force_close()
-        .take()
+    // A stream ends only for a reason that also ends the use of its connection.
+    unbuffered_ok("text/event-stream").force_close().take()
 }
 
 fn error_event(error: &ApiError, region: &str, raw_path: &str) -> Vec<u8> {

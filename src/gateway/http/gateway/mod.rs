@@ -12,15 +12,21 @@
 //! Key and permission are checked again after a body, in a new control snapshot: one that was held
 //! while waiting for a client would miss a revocation and block a layout change. A request without
 //! a body is admitted in one snapshot.
+//!
+//! The `entries` of a Pipeline join the first path after the signature.
+
+mod entries;
+#[cfg(test)]
+mod tests;
 
 use super::body::{Body, UnreadBody, announced_length, process};
 use super::error::ApiError;
 use super::grant::{Grant, Requester, live_key};
 use super::k2v::rules::check_serving;
-use super::k2v::{self, Admitted, Outcome, Service};
+use super::k2v::{self, Admitted, Outcome, Service, parse_pipeline};
 use super::limits::{
-    BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ECHO_BYTES_MAX, ELEMENT_BYTES, THROTTLE_PAUSE_MIN,
-    UNUSED_BODY_BYTES_MAX, WATCH_BODY_BYTES_MAX,
+    BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ECHO_BYTES_MAX, ELEMENT_BYTES, PIPELINE_BODY_BYTES_MAX,
+    THROTTLE_PAUSE_MIN, UNUSED_BODY_BYTES_MAX, WATCH_BODY_BYTES_MAX,
 };
 use super::query::Query;
 use super::request_log::{RequestInfo, RequestLog};
@@ -49,6 +55,7 @@ use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use bytes::Bytes;
 use memchr::memchr_iter;
 use std::cell::OnceCell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use troupe_base::account::processor::time_sliced;
@@ -117,10 +124,10 @@ impl Trail {
     }
 
     /// What the log and the metrics record of the request.
-    fn info(&self, method: &Method) -> RequestInfo<'_> {
+    fn info(&self, method: &str) -> RequestInfo<'_> {
         let call = match self.call {
             Some(call) => CallKind::Call(call),
-            None if method == Method::OPTIONS => CallKind::Options,
+            None if method == "OPTIONS" => CallKind::Options,
             None => CallKind::Unknown,
         };
         RequestInfo {
@@ -135,7 +142,7 @@ impl Trail {
 
 impl Gateway {
     /// Serves one request. Never fails: every error is an answer.
-    pub(crate) async fn serve(&self, request: &mut ServiceRequest) -> HttpResponse {
+    pub(crate) async fn serve(self: &Rc<Self>, request: &mut ServiceRequest) -> HttpResponse {
         let started = monotonic_now();
         let pauses_before = pauses();
         let _in_flight = self.log.metrics.begin();
@@ -145,10 +152,7 @@ impl Gateway {
             let payload = std::mem::replace(request.parts_mut().1, Payload::None);
             let mut body = UnreadBody::new(payload, request.headers(), &self.service.requests);
             let begun = self.begin(request.request(), &mut body, &mut trail).await;
-            if let Err(ApiError::SlowDown(_)) = begun {
-                // This slows a client that ignores `Retry-After`.
-                Box::pin(tokio::time::sleep(THROTTLE_PAUSE_MIN)).await;
-            }
+            slow_down(&begun).await;
             body.drain().await;
             begun
         };
@@ -156,40 +160,18 @@ impl Gateway {
         // Taken now, because the headers are dropped before the call waits.
         let origin = request.headers().get(ORIGIN).cloned();
         let echo = echo_of(request.headers());
-        let outcome = match begun {
-            Ok(Outcome::Now(response)) => Ok(response),
-            Ok(Outcome::Later(later) | Outcome::Revised { answer: later, .. }) => {
-                // The headers share the connection's read buffer, which can be used again once they
-                // are gone.
-                request.headers_mut().clear();
-                if trail.is_poll {
-                    // Polls wait in their thousands, and the headers are the largest part of what
-                    // one would hold.
-                    *request.headers_mut() = HeaderMap::new();
-                }
-
-                // Longer calls share the worker's time fairly with other accounts.
-                let is_short = matches!(
-                    trail.call,
-                    Some(Call::ReadItem | Call::InsertItem | Call::DeleteItem)
-                );
-                let answer = if is_short {
-                    later.await
-                } else {
-                    time_sliced(later).await
-                };
-                self.service.control.until_awake().await;
-
-                // What the call has dated would end early, or revoke too little.
-                let was_paused = !trail.is_poll && pauses() != pauses_before;
-                match &trail.grant {
-                    _ if was_paused && answer.is_ok() => Err(ApiError::Paused),
-                    Some(grant) => grant.release(&self.service.control, answer),
-                    None => answer,
-                }
+        if let Ok(Outcome::Later(_) | Outcome::Revised { .. }) = begun {
+            // The headers share the connection's read buffer, which can be used again once they are
+            // gone.
+            request.headers_mut().clear();
+            if trail.is_poll {
+                // Polls wait in their thousands, and the headers are the largest part of what one
+                // would hold.
+                *request.headers_mut() = HeaderMap::new();
             }
-            Err(error) => Err(error),
-        };
+        }
+
+        let outcome = self.finish(begun, &trail, pauses_before).await;
         let requester = trail.requester.as_ref();
         let mut response = outcome.unwrap_or_else(|error| {
             self.refuse(&RequestHead::of(request.request()), requester, &error)
@@ -205,17 +187,14 @@ impl Gateway {
             response.headers_mut().insert(ECHO_HEADER, echo);
         }
 
-        if let Some(grant) = &trail.grant
-            && request.method() != Method::HEAD
-        {
-            let control = &self.service.control;
-            response = throttle::send(&self.rates, grant, control, trail.body_bytes, response);
+        if request.method() != Method::HEAD {
+            response = self.throttle(&trail, response);
         }
         if let Some(share) = trail.share.take() {
             response = hold(response, share);
         }
 
-        let asked = trail.info(request.method());
+        let asked = trail.info(request.method().as_str());
         self.log
             .answered(&asked, response.status().as_u16(), started.elapsed());
 
@@ -230,7 +209,7 @@ impl Gateway {
     /// Authenticates, authorises, reads the body and starts the call. The control snapshot is
     /// dropped before each wait for the client or for revocations, and taken anew after it.
     async fn begin(
-        &self,
+        self: &Rc<Self>,
         request: &HttpRequest,
         body: &mut UnreadBody<'_>,
         trail: &mut Trail,
@@ -269,18 +248,13 @@ impl Gateway {
             control = self.serving_snapshot()?;
         }
 
-        let is_body_open = signed.url_expires_s.is_some()
-            && signed.payload == PayloadCheck::Unsigned
-            && early_body.is_none();
+        let is_body_signed = signed.payload != PayloadCheck::Unsigned || early_body.is_some();
         let length = early_body
             .as_ref()
             .map(|body| body.bytes.len() as u64)
             .or(body.announced());
         let (routed, mut grant) = self.authorise(routed, length, requester, &control)?;
-        self.rates.admit(
-            &grant.allowance(),
-            throttle::usage(&grant, routed.call, length),
-        )?;
+        throttle::admit(&self.rates, &grant, routed.call, length)?;
         grant.claim(routed.purpose())?;
 
         let (body, mut share) = match early_body {
@@ -305,11 +279,21 @@ impl Gateway {
             }
         };
 
-        let Routed {
-            target,
-            query,
-            call,
-        } = routed;
+        let call = routed.call;
+        if call == Call::Pipeline {
+            let entries = match is_body_signed {
+                true => parse_pipeline(&body, &routed.target.bucket),
+                false => Err(ApiError::UnsignedPipeline),
+            };
+            let entries = entries
+                .map_err(|error| throttle::refused(&self.rates, requester, &control, error))?;
+            drop(control);
+            trail.share = share;
+            return Ok(Outcome::Now(
+                Box::pin(self.serve_entries(entries, &grant)).await,
+            ));
+        }
+
         words::check_body(call, head.method, &body)?;
         trail.is_poll = call.is_poll();
         trail.grant = Some(grant.clone());
@@ -326,24 +310,83 @@ impl Gateway {
         }
 
         let admitted = Admitted {
-            call,
-            grant,
-            target,
-            query,
-            head: request,
-            body: &body,
-            is_body_open,
-            control: &control,
-            top: &self.log.top,
-            rates: &self.rates,
-            region: &self.verifier.region,
-            first_partition: &trail.first_partition,
+            is_body_open: signed.url_expires_s.is_some() && !is_body_signed,
+            ..self.admitted(routed, grant, &head, &body, &control, trail)
         };
         let begun = k2v::serve(&self.service, &admitted).await;
         // A poll keeps only a short range and a marker of its body, and a watch counts what it
         // keeps.
         trail.share = share.filter(|_| !call.is_poll());
         trail.revise(begun?)
+    }
+
+    /// What a call is given, if it has a request of its own whose sender has chosen the body.
+    fn admitted<'r>(
+        &'r self,
+        routed: Routed<'r>,
+        grant: Grant,
+        head: &'r RequestHead<'r, HeaderMap>,
+        body: &'r Bytes,
+        control: &'r ControlSnapshot,
+        trail: &'r Trail,
+    ) -> Admitted<'r> {
+        Admitted {
+            call: routed.call,
+            grant,
+            target: routed.target,
+            query: routed.query,
+            head,
+            body,
+            is_body_open: false,
+            is_entry: false,
+            control,
+            top: &self.log.top,
+            rates: &self.rates,
+            region: &self.verifier.region,
+            first_partition: &trail.first_partition,
+        }
+    }
+
+    /// Waits for the answer of a call that has begun, and checks that it may still be given.
+    async fn finish(
+        &self,
+        begun: Result<Outcome, ApiError>,
+        trail: &Trail,
+        pauses_before: u64,
+    ) -> Result<HttpResponse, ApiError> {
+        let later = match begun? {
+            Outcome::Now(response) => return Ok(response),
+            Outcome::Later(later) | Outcome::Revised { answer: later, .. } => later,
+        };
+
+        // Longer calls share the worker's time fairly with other accounts.
+        let is_short = matches!(
+            trail.call,
+            Some(Call::ReadItem | Call::InsertItem | Call::DeleteItem)
+        );
+        let answer = if is_short {
+            later.await
+        } else {
+            time_sliced(later).await
+        };
+        self.service.control.until_awake().await;
+
+        // What the call has dated would end early, or revoke too little.
+        let was_paused = !trail.is_poll && pauses() != pauses_before;
+        match &trail.grant {
+            _ if was_paused && answer.is_ok() => Err(ApiError::Paused),
+            Some(grant) => grant.release(&self.service.control, answer),
+            None => answer,
+        }
+    }
+
+    /// Charges the response of an admitted call to its rates, which may slow it down.
+    fn throttle(&self, trail: &Trail, response: HttpResponse) -> HttpResponse {
+        let Some(grant) = &trail.grant else {
+            return response;
+        };
+        let control = &self.service.control;
+        throttle::send(&self.rates, grant, control, trail.body_bytes, response)
     }
 
     /// Answers the requests that need no signature.
@@ -510,6 +553,11 @@ impl Gateway {
         grant: &Grant,
     ) -> Result<Body, ApiError> {
         let (bytes_max, too_large) = self.granted_body_cap(call, grant);
+        if call == Call::Pipeline {
+            // Its entries pay for their own bytes.
+            return body.read(bytes_max, grant.payer(), too_large).await;
+        }
+
         let mut metered = MeteredBody {
             body,
             rates: &self.rates,
@@ -545,6 +593,7 @@ impl Gateway {
                 | Call::PollRange
                 | Call::Transact,
             ) => self.body_bytes_max,
+            Some(Call::Pipeline) => PIPELINE_BODY_BYTES_MAX.min(self.body_bytes_max),
             Some(Call::Watch) => WATCH_BODY_BYTES_MAX.min(self.body_bytes_max),
             Some(
                 Call::Take
@@ -595,6 +644,13 @@ impl Gateway {
             request.method().as_str(),
             response.headers_mut(),
         );
+    }
+}
+
+/// Holds a 429 back, which slows a client that ignores `Retry-After`.
+async fn slow_down(begun: &Result<Outcome, ApiError>) {
+    if let Err(ApiError::SlowDown(_)) = begun {
+        Box::pin(tokio::time::sleep(THROTTLE_PAUSE_MIN)).await;
     }
 }
 
@@ -650,6 +706,8 @@ fn bytes_when_parsed(call: Call, body: &[u8]) -> usize {
         }
         Call::InsertItem | Call::PollRange | Call::Take | Call::Revoke | Call::Watch => body.len(),
         Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => 0,
+        // Its entries are counted one by one.
+        Call::Pipeline => 0,
     }
 }
 
@@ -698,9 +756,9 @@ impl<'a> Routed<'a> {
             Ok(grant)
         };
         match grant(self.call.access()) {
-            // A transaction may turn out to hold only reads, and a key that only reads has users
-            // too.
-            Err(error) if matches!(self.call, Call::Transact | Call::Revoke) => {
+            // A transaction or a pipeline may turn out to hold only reads, and a key that only
+            // reads has users too.
+            Err(error) if matches!(self.call, Call::Transact | Call::Pipeline | Call::Revoke) => {
                 grant(Access::Read).or(Err(error))
             }
             granted => granted,
