@@ -18,7 +18,7 @@ import threading
 import time
 import unittest
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, ExitStack, closing, suppress
 from dataclasses import replace
@@ -133,10 +133,14 @@ def until_item(watch: Iterator[k2v.Change], sort_key: str, text: str | None) -> 
 
 class ClusterTest(unittest.TestCase):
     is_asyncio = False
+    is_pipelined = False
+    """Whether even a lone call travels in a pipeline, if it may."""
 
     def setUp(self) -> None:
         # A busy machine may stall the cluster for longer than the real grace, which test_protocol.py tests.
         self.enterContext(mock.patch("troupe_k2v._limits.WAIT_GRACE", 60))
+        if self.is_pipelined:
+            self.enterContext(mock.patch("troupe_k2v._limits.PIPELINE_ENTRIES_MIN", 1))
         self.kv = self.open()
         self.key = uuid.uuid4().hex
         self.items = self.kv[self.key]
@@ -1163,10 +1167,76 @@ class Phase1Asyncio(WaitingBehaviours):
         asyncio.run(read_beside_a_waiter())
 
 
+class Phase1Pipelined(Phase1Asyncio):
+    is_pipelined = True
+
+
+def at_once(*calls: Awaitable[Any]) -> list[Any]:
+    """The results or the errors of calls that begin in one turn of `LOOP`."""
+
+    async def gather() -> list[Any]:
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    return asyncio.run_coroutine_threadsafe(gather(), LOOP).result()
+
+
+class Phase1Pipelines(ClusterTest):
+    """Several calls in one request. test_pipeline.py has the answers that a sound node does not give."""
+
+    is_asyncio = True
+
+    def through(self, script: str, **options: Any) -> tuple[AsyncBucket, str]:
+        """A bucket, and the port of its endpoint."""
+        endpoint = control(f"/endpoint/{script}")
+        return cast(Awaiting, self.open([endpoint], **options))._inner, endpoint.rpartition(":")[2]
+
+    def test_each_entry_has_its_own_outcome(self) -> None:
+        large = bytes(1 << 20)
+        self.items.set_many({"a": "1", "large": large})
+        kv, port = self.through("pass", key=self.kv.delegate(expires_in=600, prefix=self.key, write=True))
+        items = kv[self.key]
+        wrong = [items.get("k" * 1025), items.get("\ud800"), kv[""].incr("n"), items.set("b", float("nan"))]
+        refused = [kv["other"].get("a"), items.create("a", "2")]
+        good = [items.get("a"), items.get("missing"), items.get("large"), items.incr("n", 2**63 - 1)]
+
+        *errors, found, missing, fetched, total = at_once(*wrong, *refused, *good)
+        self.assertEqual([*map(type, errors)], [k2v.InvalidRequest] * 4 + [k2v.Denied, k2v.PreconditionFailed])
+        self.assertEqual((found, missing), (self.items.get("a"), self.items.get("missing")))
+        self.assertEqual((fetched.value(), total), (large, 2**63 - 1))
+        self.assertEqual(control(f"/pipelines/{port}"), "1")
+
+    @mock.patch("random.random", lambda: 0)
+    def test_an_answer_that_is_cut_counts_each_addition_once(self) -> None:
+        kv, port = self.through("pass")
+        repeated: list[int] = []
+        while 0 not in repeated:
+            # test_pipeline.py cuts at every byte, which costs less without a cluster.
+            control(f"/script/{port}/cut-{len(repeated) * 37}")
+            before = int(control(f"/writes/{port}"))
+            sums = at_once(kv[self.key].incr("up"), kv[self.key].incr("down", -1))
+            repeated.append(int(control(f"/writes/{port}")) - before - 2)
+            self.assertEqual(sums, [len(repeated), -len(repeated)])
+        self.assertLessEqual({0, 1, 2}, set(repeated))
+
+    @mock.patch("troupe_k2v._limits.PIPELINE_REFUSAL_PAUSE", 600)
+    def test_calls_go_on_alone_where_pipelines_are_refused(self) -> None:
+        for script in ("old+", "large+", "deny", "missing"):
+            kv, port = self.through(script)
+            for sums in ([1, 2], [3, 4]):
+                self.assertCountEqual(at_once(kv[self.key].incr(script), kv[self.key].incr(script)), sums)
+            self.assertEqual(control(f"/pipelines/{port}"), "1")
+
+    def test_entries_leave_a_frozen_node(self) -> None:
+        endpoints = [control("/endpoint/freeze"), ENDPOINTS[2]]
+        items = cast(Awaiting, self.open(endpoints, timeout=3600, deadline=600))._inner[self.key]
+        self.assertCountEqual(at_once(*(items.incr("n") for _ in range(8))), range(1, 9))
+
+
 class Phase2Kill(ClusterTest):
     """Both clients count and watch through the first node while it is killed."""
 
     acknowledged: list[int]
+    pipelined: list[list[int]]
     final: int
     watched: list[tuple[dict[str, str | None], list[k2v.K2VError]]]
 
@@ -1176,13 +1246,14 @@ class Phase2Kill(ClusterTest):
         test.setUp()
         clients = [test.open(is_asyncio=is_asyncio)[test.key] for is_asyncio in (False, True)]
         cls.acknowledged, killed = [], threading.Event()
-        with ThreadPoolExecutor(4) as pool:
+        with ThreadPoolExecutor(5) as pool:
             watching = threading.Barrier(3)
             # The watches must open at the first node, even if it is slow.
             with mock.patch.multiple("troupe_k2v._limits", SILENCE_MAX=30, CONNECT_TIMEOUT=30):
                 watchers = [pool.submit(cls.watch, test.open(is_asyncio=a)[test.key], watching) for a in (False, True)]
                 watching.wait()
             counters = [pool.submit(cls.count, client, killed) for client in clients]
+            counters.append(pool.submit(cls.count_in_pipelines, cast(Awaiting, clients[1])._inner, killed))
             control("/kill")
             killed.set()
             try:
@@ -1202,6 +1273,16 @@ class Phase2Kill(ClusterTest):
             after += killed.wait(0.1)
             cls.acknowledged.extend([items.incr("n"), items.update("n", increment)])
 
+    @classmethod
+    def count_in_pipelines(cls, items: k2v.AsyncPartition, killed: threading.Event) -> None:
+        """Each counter has a step of its own, which shows whose answer a sum is."""
+        cls.pipelined = []
+        others = replace(items, key=f"{items.key}/pipelined")
+        after = 0
+        while after < 3:
+            after += killed.wait(0.1)
+            cls.pipelined.append(at_once(*(others.incr(str(step), step) for step in range(1, 9))))
+
     @staticmethod
     def watch(items: k2v.Partition, watching: threading.Barrier) -> tuple[dict[str, str | None], list[k2v.K2VError]]:
         copy: dict[str, str | None] = {}
@@ -1220,6 +1301,8 @@ class Phase2Kill(ClusterTest):
 
     def test_calls_survive_a_killed_node(self) -> None:
         self.assertEqual(sorted(self.acknowledged), list(range(1, self.final + 1)))
+        for rounds, sums in enumerate(self.pipelined, 1):
+            self.assertEqual(sums, [rounds * step for step in range(1, 9)])
 
     def test_watch_survives_a_killed_node(self) -> None:
         for copy, interruptions in self.watched:

@@ -1,7 +1,9 @@
 """The store for py-key-value, whose packages do not contain its suite."""
 
 import asyncio
+import os
 import uuid
+from urllib.request import urlopen
 
 import pytest
 from conftest import PATIENCE
@@ -59,6 +61,15 @@ async def test_entries_expire_in_the_cluster(store):
 async def test_concurrent_writers_leave_one_value(store):
     await asyncio.gather(*(store.put("a", {"n": n}) for n in range(20)))
     assert (await store.get("a"))["n"] in range(20)
+
+
+async def test_concurrent_calls_share_a_request(monkeypatch, faulty):
+    monkeypatch.setattr("troupe_k2v.adapters.key_value.DEADLINE", PATIENCE)
+    monkeypatch.setenv("K2V_ENDPOINT", endpoint := faulty("pass"))
+    store = TroupeStore(default_collection=uuid.uuid4().hex)
+    await store.put("a", {"n": 1})
+    assert await asyncio.gather(store.get("a"), store.put("b", {})) == [{"n": 1}, None]
+    assert urlopen(f"{os.environ['TROUPE_TEST_CONTROL']}/pipelines/{endpoint.rpartition(':')[2]}", b"").read() == b"1"
 
 
 async def test_destroying_a_collection_leaves_the_others(store):

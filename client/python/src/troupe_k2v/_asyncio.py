@@ -25,34 +25,44 @@ from ._effects import (
     Receive,
     Resolve,
     Send,
+    Share,
     Steps,
     Stream,
     Watchdog,
     in_thread,
 )
 from ._errors import K2VError
+from ._pipeline import Gatherer
 from ._signals import TERMINATION
 
 P = ParamSpec("P")
 T = TypeVar("T")
 S = TypeVar("S")
 
-_LINES: weakref.WeakKeyDictionary[Caller, tuple[asyncio.AbstractEventLoop, dict[Line, asyncio.Semaphore]]] = (
-    weakref.WeakKeyDictionary()
-)
+
+class LoopState:
+    """What the calls of a bucket share. It serves one event loop, so a bucket gets a new one in the next."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.lines = {line: asyncio.Semaphore(limits.CALLS_MAX) for line in Line}
+        self.gatherer = Gatherer(loop, _run)
 
 
-def _lines(caller: Caller) -> dict[Line, asyncio.Semaphore]:
-    """What the calls of a bucket wait at. A semaphore serves one event loop, so a bucket gets new ones in the next."""
-    loop, entry = asyncio.get_running_loop(), _LINES.get(caller)
-    if not entry or entry[0] is not loop:
-        entry = _LINES[caller] = loop, {line: asyncio.Semaphore(limits.CALLS_MAX) for line in Line}
-    return entry[1]
+_STATES = weakref.WeakKeyDictionary[Caller, LoopState]()
+
+
+def _state(caller: Caller) -> LoopState:
+    loop, state = asyncio.get_running_loop(), _STATES.get(caller)
+    if not state or state.loop is not loop:
+        state = _STATES[caller] = LoopState(loop)
+    return state
 
 
 async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
     """Performs effects until the operation emits or ends. Returns the `Emit`, or the operation's result."""
-    lines = _lines(caller)
+    state = _state(caller)
+    lines = state.lines
     admitted: Line | None = None
     try:
         effect = next(operation)
@@ -63,7 +73,7 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
             try:
                 result = None
                 if not isinstance(effect, Admit):
-                    result = await _perform(caller, effect)
+                    result = await _perform(state, caller, effect)
                 elif effect.line and not admitted:
                     await _within(effect.timeout, lines[effect.line].acquire())
                     admitted = effect.line
@@ -79,9 +89,11 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
     return effect
 
 
-async def _perform(caller: Caller, effect: Effect) -> object:
-    loop = asyncio.get_running_loop()
-    if isinstance(effect, Send):
+async def _perform(state: LoopState, caller: Caller, effect: Effect) -> object:
+    loop = state.loop
+    if isinstance(effect, Share):
+        return await _within(effect.timeout, state.gatherer.share(effect))
+    elif isinstance(effect, Send):
         await _send(loop, effect)
     elif isinstance(effect, Receive):
         return await _receive(loop, caller, effect)

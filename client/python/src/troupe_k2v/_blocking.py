@@ -37,7 +37,7 @@ def _run(operation: Generator[Any, Any, Any]) -> Any:
 
 
 def _perform(effect: Effect) -> object:
-    """`Admit` needs no action, because each thread makes one call at a time."""
+    """`Admit` and `Share` need no action, because each thread makes one call at a time."""
     if isinstance(effect, Send):
         effect.socket.settimeout(effect.timeout)
         effect.socket.sendall(effect.data)

@@ -34,6 +34,7 @@ class Options(TypedDict, total=False):
     deadline: Duration
     tls: ssl.SSLContext | None
     traceparent: Callable[[], str | None] | None
+    pipelining: bool
 
 
 class BaseBucket:
@@ -50,6 +51,7 @@ class BaseBucket:
         deadline: Duration = limits.DEADLINE,
         tls: ssl.SSLContext | None = None,
         traceparent: Callable[[], str | None] | None = None,
+        pipelining: bool = True,
     ) -> None:
         """`timeout` is how many seconds a node may be silent. `tls` replaces the system's settings for `https`.
 
@@ -60,10 +62,12 @@ class BaseBucket:
         `deadline` is how long a transaction, a conditional write or a take is repeated, at most ten minutes. The time
         that a take is asked to wait does not count. It also bounds how long any call waits beyond a rate limit.
 
-        `traceparent` is called for each request, and returns the W3C trace context for the nodes' logs, or `None`.
+        `traceparent` is called for each attempt, and returns the W3C trace context for the nodes' logs, or `None`.
+
+        With `pipelining`, the small reads and transactions of one turn of an event loop share a request.
         """
         endpoints = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self._caller = Caller(name, endpoints, credentials, region, timeout, deadline, tls, traceparent)
+        self._caller = Caller(name, endpoints, credentials, region, timeout, deadline, tls, traceparent, pipelining)
         self.name = self._caller.bucket
 
     @classmethod

@@ -23,7 +23,7 @@ from urllib.parse import urlsplit
 from . import _arguments as arguments
 from . import _limits as limits
 from ._credentials import CredentialSource, Provider
-from ._effects import Admit, Line, Pause, Progress, Steps, Watchdog, bounded
+from ._effects import Admit, Line, Pause, Progress, Share, Steps, Watchdog, bounded
 from ._errors import (
     Denied,
     FailedCondition,
@@ -44,6 +44,8 @@ TOKEN = "x-garage-causality-token"
 REQUEST_ID = "x-amz-request-id"
 FOREIGN = "InvalidResponse"
 """The code of an answer that is not a node's, but that of a proxy or a captive portal."""
+
+ENDED_CREDENTIALS = ("ExpiredToken", "RevokedToken")
 
 PARSE_ERRORS = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 """What the parsers raise for a malformed answer."""
@@ -94,6 +96,9 @@ class Call:
     request_id: str | None = None
     """`Caller` gives an identified write a new one, unless it has that of an earlier call, which it repeats."""
     unsettled: Unsettled | None = None
+    may_share: bool = False
+    """Whether it is a ReadItem or a Transact that may travel in a pipeline."""
+    traceparent: str | None = None
 
     @property
     def upload_time(self) -> int:
@@ -120,10 +125,11 @@ PROBE = Call("POST", Safety.READ, query={"search": ""}, body=b"[]")
 class Answer:
     status: int
     headers: Mapping[str, str]
-    body: bytes
+    body: object
+    """The bytes, or from a pipeline the JSON that was parsed with its line."""
 
     def json(self) -> Any:
-        return json.loads(self.body.decode())
+        return json.loads(self.body.decode()) if isinstance(self.body, bytes) else self.body
 
 
 class WrongClock(Denied):
@@ -160,6 +166,8 @@ class Endpoint:
         self.answered_at = float("-inf")
         self.probe_failure = ""
         """The message of the last probe that failed."""
+        self.pipelines_from = float("-inf")
+        """Until the monotonic clock shows this, calls travel alone."""
 
 
 class Throttle:
@@ -286,7 +294,9 @@ class Caller:
         deadline: arguments.Duration,
         tls: ssl.SSLContext | None,
         traceparent: Callable[[], str | None] | None,
+        pipelining: bool,
     ) -> None:
+        self._pipelining = arguments.check("pipelining", pipelining, bool)
         if traceparent is not None:
             arguments.function("traceparent", traceparent)
         self._traceparent = traceparent
@@ -333,10 +343,16 @@ class Caller:
         """Makes a call, and parses its successful answer."""
 
         def attempt(endpoint: Endpoint, attempts: Attempts) -> Steps[T]:
+            # After a failure it travels alone, so that a call succeeds even where only pipelines fail.
+            may_share = call.may_share and self._pipelining and not attempts.failures
+            if may_share and time.monotonic() >= endpoint.pipelines_from:
+                if answer := (yield from _share(Share(self, endpoint, call, attempts.timeout()))):
+                    return self._accept(call, answer, parse)
+
             # An upload on a slow link can look like a frozen node, so after a failure it gets its time.
             stays = call.upload_time if attempts.failures else 0
             with (yield from self._send(endpoint, call, attempts.timeout(), stays)) as connection:
-                return self._accept(call, (yield from _read(call, connection)), parse)
+                return self._accept(call, (yield from read_answer(call, connection)), parse)
 
         return self._repeat(call, attempt)
 
@@ -352,7 +368,7 @@ class Caller:
             with connection:
                 if response.status < 300:
                     raise Unavailable(f"{endpoint.origin} does not serve event streams", code=FOREIGN)
-                raise self._refusal(call, (yield from _read(call, connection)))
+                raise self._refusal(call, (yield from read_answer(call, connection)))
 
         return self._repeat(call, attempt)
 
@@ -417,6 +433,7 @@ class Caller:
                 # One call may need several corrections, as after the nodes' clocks were set. Each is tried once.
                 corrected: set[type[K2VError]] = set()
                 while True:
+                    call.traceparent = self._trace_context()
                     sent_at = time.monotonic()
                     try:
                         return (yield from attempt(endpoint, attempts))
@@ -460,7 +477,7 @@ class Caller:
 
     def _renews(self, refusal: K2VError, credentials: Credentials) -> bool:
         """Has the next request ask for new credentials, if these have ended and there is a function for that."""
-        return refusal.code in ("ExpiredToken", "RevokedToken") and self.credentials.renew(credentials)
+        return refusal.code in ENDED_CREDENTIALS and self.credentials.renew(credentials)
 
     def _identify(self, call: Call, attempts: Attempts) -> None:
         if call.safety is Safety.IDENTIFIED_WRITE and not attempts.was_received:
@@ -517,7 +534,7 @@ class Caller:
     def _answers(self, endpoint: Endpoint, timeout: float) -> Steps[bool]:
         try:
             with (yield from self._send(endpoint, PROBE, min(self._timeout, timeout))) as connection:
-                self._accept(PROBE, (yield from _read(PROBE, connection)), lambda answer: [*answer.json()])
+                self._accept(PROBE, (yield from read_answer(PROBE, connection)), lambda answer: [*answer.json()])
                 return True
         except K2VError as error:
             endpoint.probe_failure = str(error)
@@ -552,8 +569,8 @@ class Caller:
         credentials = self.credentials.held or (yield from self.credentials.get(min(self._timeout, timeout)))
         target, headers, body = self.sign(endpoint, call, credentials)
         # Not signed, because proxies that take part in a trace rewrite it.
-        if parent := self._trace_context():
-            headers["traceparent"] = parent
+        if call.traceparent:
+            headers["traceparent"] = call.traceparent
 
         try:
             connection = yield from endpoint.pool.acquire(min(self._timeout, timeout, limits.CONNECT_TIMEOUT))
@@ -612,6 +629,12 @@ def is_transient(error: K2VError) -> bool:
     return is_failure and error.status not in (429, 507) and error.code != "ResponseTooLarge"
 
 
+def is_correctable(call: Call, refusal: Answer) -> bool:
+    """Whether another date, region or credentials in the signature may cure it."""
+    error = _classify(call, refusal)
+    return isinstance(error, WrongClock | WrongRegion) or error.code in ENDED_CREDENTIALS
+
+
 def in_answer(headers: Mapping[str, str], error: K2VError) -> K2VError:
     """Gives an error the request id of the answer that caused it."""
     error.request_id = headers.get(REQUEST_ID)
@@ -624,20 +647,7 @@ def garbled(call: Call, headers: Mapping[str, str], error: Exception) -> K2VErro
     return in_answer(headers, _lost(call, f"the answer is not what a Troupe node sends: {error!r}", FOREIGN))
 
 
-def _is_recorded(error: K2VError) -> bool:
-    """Whether the cluster keeps this refusal under the request's id, so that it holds for every copy.
-
-    `EntityTooLarge` may also come from a rate or a node's own limit, which the first copy has not met.
-    """
-    return error.code in ("PreconditionFailed", "QuotaExceeded", "TooManyConcurrentValues")
-
-
-def _segment(text: str) -> str:
-    # Proxies remove the segments `.` and `..` unless they are encoded.
-    return "/" + ("%2E" * len(text) if text in (".", "..") else percent_encode(text))
-
-
-def _read(call: Call, connection: Connection) -> Steps[Answer]:
+def read_answer(call: Call, connection: Connection) -> Steps[Answer]:
     headers, body = connection.response.headers, bytearray()
     # Probes, refusals and a portal's pages may go on for as long as an outage does.
     is_json = headers.get("content-type", "").startswith("application/json")
@@ -656,6 +666,29 @@ def _read(call: Call, connection: Connection) -> Steps[Answer]:
         if connection.response.status != 400:
             raise in_answer(headers, _lost(call, f"the answer broke off: {error!r}")) from error
     return Answer(connection.response.status, headers, bytes(body))
+
+
+def _is_recorded(error: K2VError) -> bool:
+    """Whether the cluster keeps this refusal under the request's id, so that it holds for every copy.
+
+    `EntityTooLarge` may also come from a rate or a node's own limit, which the first copy has not met.
+    """
+    return error.code in ("PreconditionFailed", "QuotaExceeded", "TooManyConcurrentValues")
+
+
+def _segment(text: str) -> str:
+    # Proxies remove the segments `.` and `..` unless they are encoded.
+    return "/" + ("%2E" * len(text) if text in (".", "..") else percent_encode(text))
+
+
+def _share(attempt: Share) -> Steps[Answer | None]:
+    try:
+        outcome: Answer | OSError | None = yield attempt
+    except OSError as error:
+        outcome = error
+    if isinstance(outcome, OSError):
+        raise _broken(attempt.endpoint, attempt.call, outcome, attempt.was_sent) from outcome
+    return outcome
 
 
 def _broken(endpoint: Endpoint, call: Call, error: OSError, was_sent: bool) -> K2VError:

@@ -15,7 +15,10 @@ from concurrent.futures import Future
 from contextlib import closing
 from dataclasses import dataclass
 from socket import socket
-from typing import Any, Generic, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, cast
+
+if TYPE_CHECKING:
+    from ._calls import Call, Caller, Endpoint
 
 T = TypeVar("T")
 
@@ -68,6 +71,23 @@ class Receive:
     is_frozen: "Watchdog | None" = None
 
 
+@dataclass(slots=True)
+class Share:
+    """Sends one attempt of a call in a pipeline with concurrent ones.
+
+    The result is its `Answer`, the `OSError` of the request, or `None` if the attempt is to travel alone.
+    """
+
+    caller: "Caller"
+    """Not always that of the operation: dead letters may go to another bucket."""
+    endpoint: "Endpoint"
+    call: "Call"
+    silence_max: float
+    timeout: float = math.inf
+    was_sent: bool = False
+    """The driver sets it once a node may have the attempt."""
+
+
 class Line(enum.Enum):
     """The calls that share one `CALLS_MAX`."""
 
@@ -109,7 +129,7 @@ class Emit(Generic[T]):
     element: T
 
 
-Effect: TypeAlias = Resolve | Connect | Ask | Send | Receive | Admit | Pause | Progress
+Effect: TypeAlias = Resolve | Connect | Ask | Send | Receive | Share | Admit | Pause | Progress
 """If one fails or times out, the driver throws the `OSError` into the operation."""
 
 Steps: TypeAlias = Generator[Effect, Any, T]

@@ -156,6 +156,11 @@ class Connection:
         self.response.body.clear()
         return data
 
+    def finish(self, timeout: float) -> Steps[None]:
+        """Waits for the end of an answer whose content has been read, so that the connection can be used again."""
+        self._timeout = timeout
+        yield from self.read()
+
     def is_reusable(self) -> bool:
         return self._was_sent and self.response.is_complete and self.response.keeps_alive
 

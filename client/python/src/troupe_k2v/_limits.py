@@ -48,6 +48,27 @@ CALLS_MAX = 100
 Calls on held leases have a line of their own. It is also how many idle connections are kept for each endpoint.
 """
 
+PIPELINE_ENTRIES_MIN = 2
+"""Fewer calls travel alone."""
+
+PIPELINE_ENTRIES_MAX = 64
+"""The most calls that a node accepts in one request. Further ones go into the next."""
+
+PIPELINE_BYTES_MAX = 60 << 10
+"""Their size together: less than `CHUNK_BYTES`, so that sending it does not wait for a frozen node."""
+
+PIPELINE_ENTRY_BYTES_MAX = 8 << 10
+"""A larger call travels alone, so that it holds up no small one."""
+
+PIPELINE_LINE_BYTES_MAX = 1 << 20
+"""A longer line of the answer counts as garbled. A node sends large answers only to lone calls."""
+
+PIPELINE_END_MAX = 0.05
+"""How long the answer may go on after its last line. Then the connection is closed. Both leave the node together."""
+
+PIPELINE_REFUSAL_PAUSE = 10.0
+"""How long calls travel alone to an endpoint that has refused a pipeline. It may be upgraded, or a limit raised."""
+
 IDLE_MAX = 4.0
 """An idle connection is not used after this long, so that no request crosses its closing: some proxies close at 5 s."""
 

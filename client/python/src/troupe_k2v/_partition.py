@@ -52,7 +52,7 @@ class BasePartition:
 def get(self: BasePartition, sort_key: str) -> Steps[Item]:
     """Reads an item. A missing one has no values, but a token and an ETag like any other."""
     sort_key = arguments.key("the sort key", sort_key)
-    call = Call("GET", Safety.READ, self.key, {"sort_key": sort_key}, AS_JSON)
+    call = Call("GET", Safety.READ, self.key, {"sort_key": sort_key}, AS_JSON, may_share=True)
     return self._caller.call(call, lambda answer: wire.read_item(self.key, sort_key, answer))
 
 

@@ -162,6 +162,8 @@ def send(
     call = Call(
         "POST", safety, partition_key, {"transact": ""}, body=body, deadline=deadline, line=line, unsettled=unsettled
     )
+    # Calls on a lock or a lease travel alone, because their time runs while others are transferred.
+    call.may_share = line is Line.USUAL and not unsettled and len(body) <= limits.PIPELINE_ENTRY_BYTES_MAX
     return (yield from caller.call(call, parse))
 
 

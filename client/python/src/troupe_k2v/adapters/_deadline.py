@@ -8,7 +8,7 @@ from typing import TypeVar, cast
 from .._arguments import Duration, seconds
 from .._bucket import BaseBucket
 from .._calls import Answer, Call, Caller, Safety
-from .._effects import Effect, Pause, Send, Steps, bounded
+from .._effects import Effect, Pause, Send, Share, Steps, bounded
 from .._errors import OutcomeUnknown, Unavailable
 
 B = TypeVar("B", bound=BaseBucket)
@@ -37,11 +37,14 @@ class _BoundedCaller:
         ends_at = time.monotonic() + self._deadline
         was_sent = sent_since_pause = False
         cause: Exception | None = None
+        # Whether a `Share` has sent anything is known only afterwards.
+        previous: Effect | None = None
 
         def allows(effect: Effect) -> bool:
-            nonlocal was_sent, sent_since_pause, cause
-            if isinstance(effect, Send) and not effect.is_handshake:
+            nonlocal was_sent, sent_since_pause, cause, previous
+            if _has_sent(previous):
                 was_sent = sent_since_pause = True
+            previous = effect
             if not isinstance(effect, Pause):
                 return True
 
@@ -54,9 +57,15 @@ class _BoundedCaller:
             return time.monotonic() + effect.seconds <= ends_at
 
         def overdue(why: str) -> Exception:
-            if not was_sent:
+            if not was_sent and not _has_sent(previous):
                 return Unavailable(f"no node accepts connections: {cause or why}")
             kind = Unavailable if call.safety is Safety.READ else OutcomeUnknown
             return kind(f"no node served the call within {self._deadline:g} s: {why}")
 
         return bounded(self._caller.call(call, parse), ends_at, overdue, allows)
+
+
+def _has_sent(effect: Effect | None) -> bool:
+    if isinstance(effect, Share):
+        return effect.was_sent
+    return isinstance(effect, Send) and not effect.is_handshake

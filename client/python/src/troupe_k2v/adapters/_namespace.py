@@ -51,7 +51,11 @@ class Namespace:
         self.partition = BasePartition(self._caller, path(*names))
 
     def read(self, keys: Iterable[str]) -> Steps[list[Item | None]]:
-        return read(self.partition, map(sort_key, keys))
+        sort_keys = [*map(sort_key, keys)]
+        if len(sort_keys) == 1:
+            # Unlike a batch, it can share a request with concurrent calls.
+            return [(yield from _partition.get(self.partition, sort_keys[0])) or None]
+        return (yield from read(self.partition, sort_keys))
 
     def write(self, keys: Iterable[str], op: Callable[[str, str], Op]) -> Steps[int]:
         """Applies `op(key, sort_key)` once for each key. Returns how many of the items existed."""

@@ -1,0 +1,234 @@
+"""Sends the attempts of one turn of the event loop in one request, the API's Pipeline.
+
+    request   {"entries":[{"pk":"p","sk":"k"},{"pk":"p","transact":BODY,"traceparent":"…"}]}
+    answer    {"index":1,"status":200,"headers":{…},"body":…}    a line for each entry, in any order
+              {"index":0,"alone":true}
+
+Nothing is repeated here. Each attempt gets its `Outcome`, and its own call decides what follows.
+"""
+
+import asyncio
+import json
+import time
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import Any, TypeAlias
+
+from . import _limits as limits
+from ._calls import PARSE_ERRORS, REQUEST_ID, Answer, Call, Caller, Endpoint, Safety, is_correctable, read_answer
+from ._effects import Share, Steps
+from ._errors import InvalidRequest, Unavailable
+from ._http import Connection
+from ._items import JSON
+from ._signals import reraise_if_from_handler
+
+Outcome: TypeAlias = Answer | OSError | None
+"""The result of a `Share`."""
+
+Driver: TypeAlias = Callable[[Caller, Steps[Outcome]], Coroutine[Any, Any, Outcome]]
+
+REFUSALS = (400, 403, 404, 405, 413)
+"""How servers and proxies refuse a Pipeline whose calls they may accept alone."""
+
+
+@dataclass(slots=True)
+class Entry:
+    attempt: Share
+    outcome: asyncio.Future[Outcome]
+    """It is cancelled with its call."""
+    encoded: bytes = b""
+    pipeline: "Pipeline | None" = None
+
+    def settle(self, outcome: Outcome) -> None:
+        if not self.outcome.done():
+            self.outcome.set_result(outcome)
+
+
+class Gatherer:
+    """Collects attempts in one event loop. An `Endpoint` belongs to one bucket, so buckets share no request."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, driver: Driver) -> None:
+        self._loop = loop
+        self._driver = driver
+        self._gathered: dict[Endpoint, list[Entry]] = {}
+
+    async def share(self, attempt: Share) -> Outcome:
+        entry = Entry(attempt, self._loop.create_future())
+        entries = self._gathered.setdefault(attempt.endpoint, [])
+        entries.append(entry)
+        try:
+            if len(entries) == 1:
+                self._loop.call_soon(self._flush, attempt.caller, attempt.endpoint)
+                # A lone call then goes on right after the flush. Its future would wake it a turn later.
+                await asyncio.sleep(0)
+            return await entry.outcome
+        except asyncio.CancelledError:
+            entry.outcome.cancel()
+            if entry.pipeline:
+                entry.pipeline.cancel_if_abandoned()
+            raise
+
+    def _flush(self, caller: Caller, endpoint: Endpoint) -> None:
+        entries = self._gathered.pop(endpoint)
+        if len(entries) >= limits.PIPELINE_ENTRIES_MIN:
+            for group in _groups(entries):
+                if len(group) >= limits.PIPELINE_ENTRIES_MIN:
+                    Pipeline(caller, endpoint, group).start(self._driver)
+
+        for entry in entries:
+            if not entry.pipeline:
+                entry.settle(None)
+
+
+class Pipeline:
+    """One request. It runs in a task of its own, so that it outlasts a cancelled call, but not the last of them."""
+
+    def __init__(self, caller: Caller, endpoint: Endpoint, entries: list[Entry]) -> None:
+        self._caller = caller
+        self._endpoint = endpoint
+        self._unanswered = dict(enumerate(entries))
+        self._answered: list[tuple[Entry, Outcome]] = []
+        """The lines that have arrived, until their calls get them."""
+        self._silence_max = min(entry.attempt.silence_max for entry in entries)
+
+    def start(self, driver: Driver) -> None:
+        for entry in self._unanswered.values():
+            entry.pipeline = self
+        self._task = asyncio.create_task(self._run(driver))
+        self._task.add_done_callback(self._finish)
+
+    def cancel_if_abandoned(self) -> None:
+        if all(entry.outcome.done() for entry in self._unanswered.values()):
+            self._task.cancel()
+
+    async def _run(self, driver: Driver) -> Outcome:
+        try:
+            with closing(self._exchange()) as steps:
+                return await driver(self._caller, steps)
+        except InvalidRequest:
+            # The bucket is closed, or cannot sign. Each call finds that out by itself.
+            return None
+        except OSError as error:
+            reraise_if_from_handler(error)
+            return error
+
+    def _finish(self, task: asyncio.Task[Outcome]) -> None:
+        """However the task has ended, no call is left waiting."""
+        self._deliver()
+        # Such as the exception of a signal handler.
+        if not task.cancelled() and (error := task.exception()):
+            for entry in self._unanswered.values():
+                if not entry.outcome.done():
+                    entry.outcome.set_exception(error)
+            return
+
+        outcome = ConnectionError("the pipeline's task was cancelled") if task.cancelled() else task.result()
+        for entry in self._unanswered.values():
+            # Writes may have a shorter timeout, and that is no failure of a read.
+            has_time = entry.attempt.silence_max > self._silence_max and entry.attempt.call.safety is Safety.READ
+            is_spared = isinstance(outcome, TimeoutError) and entry.attempt.was_sent and has_time
+            entry.settle(None if is_spared else outcome)
+
+    def _exchange(self) -> Steps[Outcome]:
+        """Returns the outcome of the entries that get no line."""
+        with (yield from self._endpoint.pool.acquire(min(self._silence_max, limits.CONNECT_TIMEOUT))) as connection:
+            # Only now, because calls may be cancelled and credentials may end while it connects.
+            entries = [entry for entry in self._unanswered.values() if not entry.outcome.done()]
+            credentials = self._caller.credentials.held
+            if not entries or not credentials:
+                return None
+            self._unanswered = dict(enumerate(entries))
+
+            # All entries can be repeated as safely as a read.
+            body = b'{"entries":[%b]}' % b",".join([entry.encoded for entry in entries])
+            call = Call("POST", Safety.READ, query={"pipeline": ""}, body=body)
+            target, headers, body = self._caller.sign(self._endpoint, call, credentials)
+
+            for entry in entries:
+                entry.attempt.was_sent = True
+            connection.is_frozen = self._caller.watchdog(self._endpoint, call)
+            yield from connection.request(call.method, target, headers, body, self._silence_max + call.upload_time)
+            self._endpoint.answered_at = time.monotonic()
+
+            if connection.response.status >= 300:
+                return (yield from self._read_refusal(call, connection))
+            try:
+                yield from self._read_lines(connection)
+            except PARSE_ERRORS as error:
+                reraise_if_from_handler(error)
+            # No call can parse this, so each takes it for a garbled answer.
+            return Answer(connection.response.status, connection.response.headers, b"")
+
+    def _read_refusal(self, call: Call, connection: Connection) -> Steps[Outcome]:
+        try:
+            answer = yield from read_answer(call, connection)
+        except Unavailable as error:
+            return ConnectionError(str(error))
+        if answer.status not in REFUSALS or is_correctable(call, answer):
+            return answer
+
+        self._endpoint.pipelines_from = time.monotonic() + limits.PIPELINE_REFUSAL_PAUSE
+        return None
+
+    def _read_lines(self, connection: Connection) -> Steps[None]:
+        common = {name: value for name, value in connection.response.headers.items() if name in ("date", REQUEST_ID)}
+        rest = b""
+        while len(rest) <= limits.PIPELINE_LINE_BYTES_MAX and (chunk := (yield from connection.read())):
+            *lines, rest = (rest + chunk).split(b"\n")
+            for line in lines:
+                index, outcome = _decode(line, common)
+                # A repeated or foreign index raises, because no later line could be trusted.
+                self._answered.append((self._unanswered.pop(index), outcome))
+
+            if not self._unanswered:
+                # The last calls wait for this. Otherwise their program might close the loop before the task ends.
+                yield from connection.finish(limits.PIPELINE_END_MAX)
+                return
+            if all(entry.outcome.done() for entry in self._unanswered.values()):
+                return
+            self._deliver()
+
+    def _deliver(self) -> None:
+        for entry, outcome in self._answered:
+            entry.settle(outcome)
+        self._answered.clear()
+
+
+def _groups(entries: list[Entry]) -> Iterator[list[Entry]]:
+    """Encodes the entries that can travel together, and divides them into requests."""
+    group: list[Entry] = []
+    size = 0
+    for entry in entries:
+        # A call with a wrong key gets its error alone.
+        if entry.attempt.call.partition_key:
+            with suppress(UnicodeEncodeError):
+                entry.encoded = _encode(entry.attempt.call)
+        if not 0 < len(entry.encoded) <= limits.PIPELINE_ENTRY_BYTES_MAX:
+            continue
+
+        if len(group) == limits.PIPELINE_ENTRIES_MAX or size + len(entry.encoded) > limits.PIPELINE_BYTES_MAX:
+            yield group
+            group = []
+            size = 0
+        group.append(entry)
+        size += len(entry.encoded)
+    yield group
+
+
+def _encode(call: Call) -> bytes:
+    fields = f'"pk":{JSON.encode(call.partition_key)}'
+    if call.traceparent:
+        fields += f',"traceparent":{JSON.encode(call.traceparent)}'
+    query, body = call.with_id()
+    if call.method == "GET":
+        return f'{{{fields},"sk":{JSON.encode(query["sort_key"])}}}'.encode()
+    # The very bytes of the lone call, which may follow as its repetition.
+    return b'{%b,"transact":%b}' % (fields.encode(), body)
+
+
+def _decode(line: bytes, common_headers: Mapping[str, str]) -> tuple[int, Outcome]:
+    fields = json.loads(line.decode())
+    if fields.get("alone"):
+        return fields["index"], None
+    return fields["index"], Answer(int(fields["status"]), {**common_headers, **fields["headers"]}, fields["body"])
