@@ -1,0 +1,197 @@
+//! Reports on the requests of clients: their queues, their leaders and their quotas.
+
+use troupe_admin::limits::QUOTA_NOTICE_PERCENT;
+use troupe_admin::{FindingKind, JobReport};
+use troupe_engine::Engine;
+use troupe_quorum::message::transaction::OutcomePool;
+use troupe_quorum::router::ReplicaCounts;
+use troupe_replication::Fitness;
+use troupe_replication::quota::QuotaScope;
+use troupe_shard::Shards;
+
+pub(super) fn counts(shards: &Shards, counts: ReplicaCounts) -> JobReport {
+    let mut report = JobReport::default();
+    report.statistic(
+        "pollers",
+        "Polls that wait for a change.",
+        shards.poller_count() as f64,
+    );
+
+    let (waiting, most) = shards.waiting();
+    report.metric(
+        "shard_queue",
+        "Requests that are queued in a shard.",
+        waiting as f64,
+    );
+    report.metric(
+        "shard_queue_longest",
+        "Requests in the longest shard queue.",
+        most as f64,
+    );
+    let queued = shards.committer().waiting_bytes();
+    report.metric(
+        "committer_queue_bytes",
+        "Bytes of batches that are queued for the disk.",
+        queued as f64,
+    );
+
+    let ReplicaCounts {
+        hedges,
+        repairs,
+        quorum_failures,
+        conditional_writes,
+        conditions_failed,
+        ..
+    } = counts;
+    let mut count = |name, help, value: u64| report.metric(name, help, value as f64);
+    count(
+        "hedges_total",
+        "Reads that asked one more replica because others were slow.",
+        hedges,
+    );
+    count(
+        "read_repairs_total",
+        "Replicas that a read found behind.",
+        repairs,
+    );
+    count(
+        "quorum_failures_total",
+        "Reads and writes of items that too few replicas answered.",
+        quorum_failures,
+    );
+    count(
+        "conditional_writes_total",
+        "Writes and batches with a condition.",
+        conditional_writes,
+    );
+    count(
+        "conditions_failed_total",
+        "Conditional writes that were refused with 412.",
+        conditions_failed,
+    );
+    report
+}
+
+/// What slows transactions down.
+pub(super) fn leaders(engine: &Engine) -> JobReport {
+    let mut report = JobReport::default();
+    let counts = engine.replicas.counts();
+    let mut count = |name, help, value: u64| report.metric(name, help, value as f64);
+    count(
+        "leader_ballots_total",
+        "Ballots that this node began as a leader.",
+        counts.ballots,
+    );
+    count(
+        "leader_offers_total",
+        "Proposals that this node sent with their Prepare, to save a round trip.",
+        counts.offers,
+    );
+    count(
+        "leader_pauses_total",
+        "Times that this node waited for another leader or for a majority.",
+        counts.leader_pauses,
+    );
+    count(
+        "leader_hand_overs_total",
+        "Proposals that this node asked another leader to settle.",
+        counts.hand_overs,
+    );
+    count(
+        "leader_relays_total",
+        "Transactions that this node sent to their leader through a third node.",
+        counts.relayed_transactions,
+    );
+    count(
+        "leader_changes_total",
+        "Transactions of this node that had another leader than the last one of their shard.",
+        counts.leader_changes,
+    );
+
+    for (node, fitness) in engine.replicas.unfit_leaders() {
+        let next_step = match fitness {
+            Fitness::SlowDisk => "check its disk, and what else uses it",
+            Fitness::LinksInDoubt => "if that lasts, check the network and its MTU",
+            Fitness::WasSlow | Fitness::WasCutOff => "it leads again by itself, within ten minutes",
+            // Such a node answers again, or has a finding of its own within seconds.
+            Fitness::Fit | Fitness::Silent | Fitness::Unreachable => continue,
+        };
+        let text =
+            format!("node {node} leads transactions last, because it {fitness}: {next_step}");
+        report
+            .findings
+            .push(FindingKind::LeaderUnfit.found(text).about(node));
+    }
+    report
+}
+
+/// The buckets and keys that have nearly used up a quota, by this node's last count.
+pub(super) fn quotas(engine: &Engine) -> JobReport {
+    let Engine {
+        control,
+        shards,
+        replicas,
+        ..
+    } = engine;
+    let is_low =
+        |used: u64, max: u64| used.saturating_mul(100) >= max.saturating_mul(QUOTA_NOTICE_PERCENT);
+    let snapshot = control.snapshot();
+
+    let mut report = JobReport::default();
+    let help = "Bytes of the stored outcomes that this node has recorded as a leader.";
+    report.statistic(
+        "outcome_bytes",
+        help,
+        replicas.own_outcome_bytes(OutcomePool::Node) as f64,
+    );
+
+    if let Some(name) = replicas
+        .short_of_outcomes()
+        .and_then(|id| Some(snapshot.bucket(id)?.name()))
+    {
+        let text = format!(
+            "requests with an id were refused in bucket {name}, because their outcomes had no room: `troupe top` shows who \
+             sends them. A larger quota, or more free space, gives them more"
+        );
+        report
+            .findings
+            .push(FindingKind::QuotaLow.found(text).about("outcomes"));
+    }
+
+    for bucket in snapshot.buckets() {
+        let quota = shards.quota(bucket.id).unwrap_or_default();
+        let mut limits = [quota.items, quota.bytes, quota.tombstone_bytes]
+            .into_iter()
+            .flatten();
+        if limits.any(|limit| is_low(limit.used, limit.max)) {
+            let name = bucket.name();
+            let text = format!(
+                "bucket {name} uses {QUOTA_NOTICE_PERCENT} % of a quota or more: `troupe bucket largest {name}` shows what \
+                 fills it, and `troupe bucket set-quotas` raises it"
+            );
+            report.findings.push(
+                FindingKind::QuotaLow
+                    .found(text)
+                    .about(format!("bucket {name}")),
+            );
+        }
+    }
+
+    for key in snapshot.keys() {
+        let Some(max) = key.limits.stored_bytes else {
+            continue;
+        };
+        let used = replicas.stored_bytes_of_key(&QuotaScope::of_key(key));
+        if is_low(used, max.get()) {
+            let id = &key.id;
+            let text = format!(
+                "key {id} uses {used} of its {max} stored bytes: `troupe bucket largest` shows what fills its buckets, and \
+                 `troupe key set {id} --stored-bytes` raises the limit"
+            );
+            report
+                .findings
+                .push(FindingKind::QuotaLow.found(text).about(format!("key {id}")));
+        }
+    }
+    report
+}
