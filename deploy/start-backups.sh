@@ -1,9 +1,10 @@
 #!/bin/sh
 # Starts a continuous backup of the running cluster of its own folder, and is safe to repeat.
 #
-#   ./start-backups.sh FOLDER KEY-FILE
+#   ./start-backups.sh [--new-key] FOLDER KEY-FILE
 #
-# FOLDER gets the backups, and KEY-FILE holds their private key. Each is made if it is missing.
+# FOLDER gets the backups, and KEY-FILE holds their private key. The first run makes each if it is
+# missing. After that, only --new-key changes the key of the backups, to the last one in KEY-FILE.
 set -eu
 exec </dev/null
 
@@ -13,10 +14,45 @@ fail() { # WHY
 }
 
 setting() { # NAME
-    [ ! -e .env ] || sed -n "s/^$1=//p" .env | tail -n 1
+    [ ! -e .env ] || sed -n "s/^$1=//p" .env | tail -n 1 | tr -d "\"'"
 }
 
-[ $# = 2 ] || fail "usage: $0 FOLDER KEY-FILE"
+refuse_key() { # WHY
+    fail "$1. Put the key of the backups there. Or, to make all further backups with another key, run: $0 --new-key $folder $key"
+}
+
+with_folder() { # PROGRAM ARGUMENT...
+    program=$1
+    shift
+    docker run --rm --interactive --network none --user 0 --volume "$folder:/backups" --entrypoint "$program" "$image" "$@"
+}
+
+# The key file must fit the settings. If those are lost, it must fit the backups.
+check_key() {
+    if [ -n "$recipient" ]; then
+        # The nodes do not need the key, so it may be in a safe.
+        [ ! -e "$key" ] || age-keygen -y "$key" | grep -qxF "$recipient" ||
+            refuse_key "$key is not the key that .env names, and opens none of the backups that the nodes make"
+        return
+    fi
+
+    files=$(with_folder ls --almost-all --ignore lost+found /backups/.)
+    [ -n "$files" ] || return 0
+    [ -e "$key" ] || refuse_key "$folder is in use already, and $key is missing"
+
+    echo "Checking that $key opens the backups in $folder"
+    found=$(with_folder troupe backup verify /backups/current --identity /dev/stdin -o json <"$key" 2>/dev/null) || true
+    if echo "$found" | grep -q '"newestIntact": null' && echo "$found" | grep -q '"not authentic"'; then
+        refuse_key "$key opens no backup in $folder"
+    fi
+}
+
+is_key_new=false
+if [ "${1:-}" = --new-key ]; then
+    is_key_new=true
+    shift
+fi
+[ $# = 2 ] || fail "usage: $0 [--new-key] FOLDER KEY-FILE"
 folder=$1
 key=$2
 for path; do
@@ -35,27 +71,41 @@ container=$(docker compose ps --quiet "$node")
 image=$(docker inspect --format '{{.Image}}' "$container")
 user=$(docker exec "$container" id -u)
 
-# Settings that exist stay, because the repository's backups need their key.
-settings=
-if [ -z "$(setting TROUPE_BACKUP__REPOSITORY)" ]; then
-    [ -e "$key" ] || age-keygen -o "$key"
-    recipient=$(age-keygen -y "$key")
-    auth=$(docker exec --interactive "$container" troupe backup auth-key --identity /dev/stdin <"$key")
-    settings="TROUPE_BACKUP__REPOSITORY=/backups/current
-TROUPE_BACKUP__RECIPIENT=$recipient
-TROUPE_BACKUP__AUTH_KEY=$auth"
-fi
-
 # Only an empty folder changes its owner, so that a slip in the path gives nothing away.
 # shellcheck disable=SC2016
-docker run --rm --network none --user 0 --volume "$folder:/backups" --entrypoint sh "$image" -ec '
+with_folder sh -ec '
     [ "$(stat --format %u /backups/.)" != "$1" ] || exit 0
     files=$(ls --almost-all --ignore lost+found /backups/.)
     [ -z "$files" ]
     chown "$1" /backups/.' sh "$user" || fail "$folder must be an empty folder, or belong to the user $user"
 
+recipient=$(setting TROUPE_BACKUP__RECIPIENT)
+$is_key_new || check_key
+
+auth_keys=
+if $is_key_new || [ -z "$recipient" ]; then
+    if [ ! -e "$key" ]; then
+        age-keygen -o "$key"
+        echo "$key is a new key, and the next backups need it. Copy it to two other places."
+    fi
+    recipients=$(age-keygen -y "$key")
+    auth_keys=$(docker exec --interactive "$container" troupe backup auth-key --identity /dev/stdin <"$key")
+fi
+
 touch .env
 chmod 600 .env
 [ -n "$former" ] || printf '\nCLUSTER_BACKUPS=%s\n' "$folder" >>.env
-[ -z "$settings" ] || printf '\n%s\n' "$settings" >>.env
+[ -n "$(setting TROUPE_BACKUP__REPOSITORY)" ] || printf '\nTROUPE_BACKUP__REPOSITORY=/backups/current\n' >>.env
+if [ -n "$auth_keys" ]; then
+    sed -i '/^TROUPE_BACKUP__RECIPIENT=/d; /^TROUPE_BACKUP__AUTH_KEY=/d' .env
+    printf '\nTROUPE_BACKUP__RECIPIENT=%s\nTROUPE_BACKUP__AUTH_KEY=%s\n' \
+        "$(echo "$recipients" | tail -n 1)" "$(echo "$auth_keys" | tail -n 1)" >>.env
+fi
 ./rolling-up.sh
+
+# The nodes themselves never change the key of a repository.
+if $is_key_new; then
+    # shellcheck disable=SC2016
+    docker compose exec -T "$node" sh -ec 'echo "$TROUPE_BACKUP__AUTH_KEY" |
+        troupe backup create "$TROUPE_BACKUP__REPOSITORY" --new-key --recipient "$TROUPE_BACKUP__RECIPIENT" --auth-key /dev/stdin'
+fi

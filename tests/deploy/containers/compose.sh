@@ -26,7 +26,7 @@ main() {
         return
     fi
 
-    [ $# -gt 0 ] || set -- beside_garage first_week growth other_user three_machines
+    [ $# -gt 0 ] || set -- beside_garage first_week growth other_user backup_keys three_machines
     for story; do
         enter "$story"
         "$story"
@@ -219,6 +219,31 @@ other_user() {
     wait_for is_backed_up 1
 }
 
+# The key of the backups changes only with --new-key.
+backup_keys() {
+    local folder=$scratch/backups-of-keys key=$scratch/troupe-backup.key
+    local start=(./start-backups.sh "$folder" "$key")
+    follow single client
+    cp .env "$scratch/env-without-backups"
+    quietly "${start[@]}"
+    wait_for is_backed_up 1
+
+    mv "$key" "$scratch/safe"
+    quietly "${start[@]}"
+    cp "$scratch/env-without-backups" .env
+    expect_refusal "is missing" "${start[@]}"
+    [ ! -e "$key" ] || fail "a second key was made"
+
+    quietly age-keygen -o "$key"
+    expect_refusal "opens no backup" "${start[@]}"
+    quietly ./start-backups.sh "$folder" "$scratch/safe"
+    expect_refusal "is not the key that .env names" "${start[@]}"
+
+    quietly ./start-backups.sh --new-key "$folder" "$key"
+    settings=$(on node1 client-settings) k2v set fruit plum blue
+    wait_for is_backed_up 2
+}
+
 # Each machine is a folder, with an address of the loopback interface.
 three_machines() {
     local settings machine shared=$PWD/.env
@@ -370,7 +395,7 @@ cleanup() {
     remove_clusters || true
     docker image rm "$name:next" >/dev/null 2>&1 || true
     # These belong to the containers' users.
-    docker run --rm --user 0 --volume "$scratch:/scratch" --entrypoint rm troupe -rf /scratch/{backups{,-away,-of-1002},data} || true
+    docker run --rm --user 0 --volume "$scratch:/scratch" --entrypoint rm troupe -rf /scratch/{backups{,-away,-of-1002,-of-keys},data} || true
     rm -rf "$scratch"
 }
 
