@@ -216,10 +216,10 @@ pub(super) enum ReplaceError {
     )]
     OthersStaged,
     #[error(
-        "this node reaches only {up} of {all} storage nodes: start the others, or repair the \
-         network. {LOST_MAJORITY_ADVICE}"
+        "of {all} storage nodes, this node does not reach {}: start them, or repair the network. \
+         {LOST_MAJORITY_ADVICE}", down.join(", ")
     )]
-    NoMajority { up: usize, all: usize },
+    NoMajority { down: Vec<String>, all: usize },
     #[error(
         "node {old} is down, and {shards} shards have too few other replicas to know everything that it acknowledged. \
          Start it: then it hands over its data. If its disk is lost, proceed without the data that only it held:\n\n    \

@@ -92,7 +92,7 @@ fn a_node_that_lost_its_disk_and_its_key_is_replaced_by_one_command_whatever_int
     cluster.kill(1);
     let said = cluster.members[0].cli.fail(&replace).err;
     assert!(
-        said.contains(&other) && said.contains("--allow-down-nodes"),
+        said.contains(&other) && said.contains("without a majority"),
         "{said}"
     );
     let shown = cluster.command(0, &["layout", "show"]);

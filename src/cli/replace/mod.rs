@@ -94,12 +94,13 @@ impl ClusterState {
             .take(1)
             .flat_map(|version| &version.replicas);
         let voters: BTreeSet<_> = groups.flat_map(|group| &group.nodes).collect();
-        let up = voters.iter().filter(|id| self.is_up(id)).count();
         let all = voters.len();
-        if up > all / 2 {
+        let down = voters.into_iter().filter(|id| !self.is_up(id));
+        let down: Vec<_> = down.cloned().collect();
+        if 2 * down.len() < all {
             Ok(())
         } else {
-            Err(ReplaceError::NoMajority { up, all })
+            Err(ReplaceError::NoMajority { down, all })
         }
     }
 
