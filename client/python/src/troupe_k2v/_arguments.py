@@ -64,7 +64,8 @@ def check(name: str, value: object, kind: type[T]) -> T:
 
 def key(name: str, value: object) -> str:
     """A string that is not empty."""
-    if not (text := check(name, value, str)):
+    text = value if type(value) is str else check(name, value, str)
+    if not text:
         raise InvalidRequest(f"{name} must not be empty")
     return text
 

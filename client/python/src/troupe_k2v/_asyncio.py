@@ -71,9 +71,11 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
                 lines[admitted].release()
                 admitted = None
             try:
-                result = None
-                if not isinstance(effect, Admit):
-                    result = await _perform(state, caller, effect)
+                result: object = None
+                if isinstance(effect, Share):
+                    result = await _within(effect.timeout, state.gatherer.share(effect))
+                elif not isinstance(effect, Admit):
+                    result = await _perform(state.loop, caller, effect)
                 elif effect.line and not admitted:
                     await _within(effect.timeout, lines[effect.line].acquire())
                     admitted = effect.line
@@ -89,11 +91,8 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
     return effect
 
 
-async def _perform(state: LoopState, caller: Caller, effect: Effect) -> object:
-    loop = state.loop
-    if isinstance(effect, Share):
-        return await _within(effect.timeout, state.gatherer.share(effect))
-    elif isinstance(effect, Send):
+async def _perform(loop: asyncio.AbstractEventLoop, caller: Caller, effect: Effect) -> object:
+    if isinstance(effect, Send):
         await _send(loop, effect)
     elif isinstance(effect, Receive):
         return await _receive(loop, caller, effect)
@@ -112,10 +111,12 @@ async def _perform(state: LoopState, caller: Caller, effect: Effect) -> object:
     return None
 
 
-async def _within(timeout: float, awaitable: Awaitable[T]) -> T:
+def _within(timeout: float, awaitable: Awaitable[T]) -> Awaitable[T]:
     """A timer is a large part of a call's cost, so an endless wait gets none."""
-    if timeout == math.inf:
-        return await awaitable
+    return awaitable if timeout == math.inf else _timed(timeout, awaitable)
+
+
+async def _timed(timeout: float, awaitable: Awaitable[T]) -> T:
     async with asyncio.timeout(timeout):
         return await awaitable
 
@@ -187,8 +188,11 @@ async def _elements(caller: Caller, stream: Stream[T]) -> AsyncGenerator[T, None
 def as_method(operation: Callable[Concatenate[S, P], Steps[T]]) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
     @functools.wraps(operation)
     async def method(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        with closing(operation(self, *args, **kwargs)) as steps:
+        steps = operation(self, *args, **kwargs)
+        try:
             result: T = await _run(self._caller, steps)
+        finally:
+            steps.close()
         return result
 
     return method

@@ -415,8 +415,12 @@ class Caller:
         line = None if call.waits else call.line
         # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
         yield Admit(line)
-        if len(self._endpoints) > 1:
+        # Each pause gives up the place, also one for the credentials of a probe.
+        may_have_paused = False
+        if self._is_survey_due():
             yield from self._survey()
+            may_have_paused = True
+
         attempts = Attempts(call, self._timeout, call.deadline or self._deadline)
         self._identify(call, attempts)
         if call.upload_time:
@@ -424,11 +428,12 @@ class Caller:
         while True:
             endpoint = self._current
             try:
-                if not (credentials := self.credentials.held):
+                credentials = self.credentials.held
+                if may_have_paused or not credentials:
                     credentials = yield from self.credentials.get(min(self._timeout, attempts.timeout()))
-                # Each pause gives up the place, also one for credentials.
-                yield Admit(line)
-                endpoint = yield from self._endpoint_for(call, attempts)
+                    yield Admit(line)
+                if len(self._endpoints) > 1:
+                    endpoint = yield from self._endpoint_for(call, attempts)
 
                 # One call may need several corrections, as after the nodes' clocks were set. Each is tried once.
                 corrected: set[type[K2VError]] = set()
@@ -454,6 +459,7 @@ class Caller:
                     self._identify(call, attempts)
             except K2VError as error:
                 attempts.withdraw_if_refused(error)
+                may_have_paused = True
                 if (yield from attempts.throttle.wait_out(error)):
                     continue
                 if is_transient(error):
@@ -489,7 +495,7 @@ class Caller:
         endpoint, is_movable = self._current, call.safety in MOVABLE
         silence = time.monotonic() - endpoint.answered_at
         can_leave = is_movable and len(call.body) <= limits.CHUNK_BYTES and silence < math.inf
-        if len(self._endpoints) == 1 or silence <= limits.SILENCE_MAX or can_leave:
+        if silence <= limits.SILENCE_MAX or can_leave:
             return endpoint
         timeout = min(limits.SILENCE_MAX * (attempts.failures + 1), limits.CONNECT_TIMEOUT, attempts.timeout())
         answering = yield from self._find_answering(endpoint, timeout)
@@ -514,12 +520,16 @@ class Caller:
                 return endpoint
         return None
 
-    def _survey(self) -> Steps[None]:
-        """Now and then, moves to an endpoint that is nearer, or as near and earlier in the list."""
-        current, now = self._current, time.monotonic()
+    def _is_survey_due(self) -> bool:
+        if len(self._endpoints) == 1:
+            return False
+        now = time.monotonic()
         self._surveyed_at = min(self._surveyed_at, now)
-        if now < self._surveyed_at + self._survey_pause:
-            return
+        return now >= self._surveyed_at + self._survey_pause
+
+    def _survey(self) -> Steps[None]:
+        """Moves to an endpoint that is nearer, or as near and earlier in the list."""
+        current, now = self._current, time.monotonic()
         self._surveyed_at = now
         self._survey_pause = min(self._survey_pause * 2, limits.SURVEY_PAUSE_MAX)
         if (yield from self._find_answering(current, limits.SILENCE_MAX / 2)) is not current:

@@ -88,8 +88,8 @@ class Share:
     """The driver sets it once a node may have the attempt."""
 
 
-class Line(enum.Enum):
-    """The calls that share one `CALLS_MAX`."""
+class Line(enum.IntEnum):
+    """The calls that share one `CALLS_MAX`. As an integer, it is cheap to hash."""
 
     USUAL = enum.auto()
     LEASES = enum.auto()

@@ -180,10 +180,10 @@ def encode_text(text: str) -> bytes:
 def encode_value(value: object) -> bytes:
     if value is None:
         raise InvalidRequest("None is not a value: to delete, call `delete`, or give `DELETE` in an update or a batch")
-    if isinstance(value, bytes | bytearray | memoryview):
-        return value if type(value) is bytes else memoryview(value).tobytes()
     if isinstance(value, str):
         return encode_text(value)
+    if isinstance(value, bytes | bytearray | memoryview):
+        return value if type(value) is bytes else memoryview(value).tobytes()
     try:
         document = dict(value) if isinstance(value, Mapping) else value
         text = JSON.encode(document)

@@ -14,7 +14,7 @@ from ._calls import Reporter, Unsettled, backoff
 from ._effects import Line, Steps
 from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, Unavailable
 from ._partition import BasePartition, poll
-from ._transaction import Op, Result, send
+from ._transaction import Op, Result, write_on_lease
 
 
 def _clocks() -> tuple[float, float]:
@@ -82,11 +82,13 @@ class BaseLock(Generic[L]):
         return self._reporter.outlast(until, unsettled, lambda: self._claim(until, unsettled))
 
     def _claim(self, until: float, unsettled: Unsettled) -> Steps[L | None]:
-        ops = [Op.set(self.name, os.urandom(16).hex(), condition="absent", expires_in=self._seconds)]
+        op = Op.set(self.name, os.urandom(16).hex(), condition="absent", expires_in=self._seconds)
         while True:
             asked_at, token = _clocks(), None
             try:
-                [claim] = yield from send(self._caller, self._partition.key, ops, unsettled=unsettled)
+                claim = yield from write_on_lease(
+                    self._caller, self._partition.key, op, line=Line.USUAL, unsettled=unsettled
+                )
                 lease = self._lease_class(self._partition, claim, self._seconds, asked_at)
                 # A failover may have taken longer than the lease.
                 if lease.is_held or (yield from renew(lease)):
@@ -160,7 +162,6 @@ def _if_holder(self: BaseLease, op: Op) -> Steps[Result | None]:
     """The lease is the deadline: a silent node must not use it up, and an answer after it is of no use."""
     deadline = min(self._seconds, limits.DEADLINE)
     try:
-        [result] = yield from send(self._caller, self._partition_key, [op], deadline, Line.LEASES)
+        return (yield from write_on_lease(self._caller, self._partition_key, op, deadline))
     except PreconditionFailed:
         return None
-    return result

@@ -15,7 +15,7 @@ from ._effects import Emit, Line, Steps, Stream
 from ._errors import Conflict, InvalidRequest, K2VError, PreconditionFailed, SlowDown
 from ._items import Change, Content, Item, Value, Version, Write, encode_value
 from ._paging import Pager
-from ._transaction import Op, Result, send
+from ._transaction import Op, Result, send, write
 from ._watch import follow
 
 T = TypeVar("T")
@@ -32,7 +32,8 @@ class BasePartition:
     key: str
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "key", arguments.check("the partition key", self.key, str))
+        if type(self.key) is not str:
+            object.__setattr__(self, "key", arguments.check("the partition key", self.key, str))
 
     def presign(
         self, sort_key: str, *, method: Literal["GET", "HEAD", "PUT", "DELETE"] = "GET", expires_in: Duration = 3600
@@ -107,7 +108,8 @@ def set(
     expires_at: ExpiresAt = OMITTED,
 ) -> Steps[Version]:
     """Writes a value in place of all that the item has. Without an expiry it is permanent."""
-    return _write(self, Op.set(sort_key, value, expires_in=expires_in, expires_at=expires_at))
+    op = Op.set(sort_key, value, expires_in=expires_in, expires_at=expires_at)
+    return write(self._caller, self.key, op)
 
 
 def set_many(
@@ -203,7 +205,8 @@ def create(
     expires_at: ExpiresAt = OMITTED,
 ) -> Steps[Version]:
     """Writes only if the item has no live value, and otherwise raises `PreconditionFailed`."""
-    return _write(self, Op.set(sort_key, value, condition="absent", expires_in=expires_in, expires_at=expires_at))
+    op = Op.set(sort_key, value, condition="absent", expires_in=expires_in, expires_at=expires_at)
+    return write(self._caller, self.key, op)
 
 
 def replace(
@@ -217,7 +220,8 @@ def replace(
 ) -> Steps[Version]:
     """Writes only if `etag` is still the item's ETag, and otherwise raises `PreconditionFailed`."""
     condition = arguments.etag(etag)
-    return _write(self, Op.set(sort_key, value, condition=condition, expires_in=expires_in, expires_at=expires_at))
+    op = Op.set(sort_key, value, condition=condition, expires_in=expires_in, expires_at=expires_at)
+    return write(self._caller, self.key, op)
 
 
 def update(
@@ -450,11 +454,6 @@ def _write_with_token(
         return self._caller.call(Call("DELETE", Safety.REPEATABLE_WRITE, self.key, query, headers), wire.version)
     query |= {name: str(seconds) for name, seconds in expiry.items()}
     return self._caller.call(Call("PUT", Safety.REPEATABLE_WRITE, self.key, query, headers, data), wire.version)
-
-
-def _write(self: BasePartition, op: Op) -> Steps[Version]:
-    [result] = yield from transact(self, [op])
-    return Version(result.token, result.etag)
 
 
 def _pager(

@@ -11,7 +11,7 @@ import asyncio
 import json
 import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
@@ -27,6 +27,8 @@ Outcome: TypeAlias = Answer | OSError | None
 """The result of a `Share`."""
 
 Driver: TypeAlias = Callable[[Caller, Steps[Outcome]], Coroutine[Any, Any, Outcome]]
+
+DECODER = json.JSONDecoder()
 
 REFUSALS = (400, 403, 404, 405, 413)
 """How servers and proxies refuse a Pipeline whose calls they may accept alone."""
@@ -112,10 +114,12 @@ class Pipeline:
         except OSError as error:
             reraise_if_from_handler(error)
             return error
+        finally:
+            # A turn before `_finish`, and so together with the lines of other pipelines: their next calls then meet.
+            self._deliver()
 
     def _finish(self, task: asyncio.Task[Outcome]) -> None:
         """However the task has ended, no call is left waiting."""
-        self._deliver()
         # Such as the exception of a signal handler.
         if not task.cancelled() and (error := task.exception()):
             for entry in self._unanswered.values():
@@ -200,10 +204,7 @@ def _groups(entries: list[Entry]) -> Iterator[list[Entry]]:
     group: list[Entry] = []
     size = 0
     for entry in entries:
-        # A call with a wrong key gets its error alone.
-        if entry.attempt.call.partition_key:
-            with suppress(UnicodeEncodeError):
-                entry.encoded = _encode(entry.attempt.call)
+        entry.encoded = _encode(entry.attempt.call)
         if not 0 < len(entry.encoded) <= limits.PIPELINE_ENTRY_BYTES_MAX:
             continue
 
@@ -217,18 +218,25 @@ def _groups(entries: list[Entry]) -> Iterator[list[Entry]]:
 
 
 def _encode(call: Call) -> bytes:
+    """Empty for a call with a wrong key, which gets its error alone."""
+    if not call.partition_key:
+        return b""
     fields = f'"pk":{JSON.encode(call.partition_key)}'
     if call.traceparent:
         fields += f',"traceparent":{JSON.encode(call.traceparent)}'
+
     query, body = call.with_id()
-    if call.method == "GET":
-        return f'{{{fields},"sk":{JSON.encode(query["sort_key"])}}}'.encode()
-    # The very bytes of the lone call, which may follow as its repetition.
-    return b'{%b,"transact":%b}' % (fields.encode(), body)
+    try:
+        if call.method == "GET":
+            return f'{{{fields},"sk":{JSON.encode(query["sort_key"])}}}'.encode()
+        # The very bytes of the lone call, which may follow as its repetition.
+        return b'{%b,"transact":%b}' % (fields.encode(), body)
+    except UnicodeEncodeError:
+        return b""
 
 
 def _decode(line: bytes, common_headers: Mapping[str, str]) -> tuple[int, Outcome]:
-    fields = json.loads(line.decode())
+    fields, _ = DECODER.raw_decode(line.decode())
     if fields.get("alone"):
         return fields["index"], None
     return fields["index"], Answer(int(fields["status"]), {**common_headers, **fields["headers"]}, fields["body"])

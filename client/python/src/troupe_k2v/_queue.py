@@ -16,11 +16,11 @@ from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
 from ._calls import Reporter, Unsettled
-from ._effects import Line, Pause, Steps, bounded
+from ._effects import Pause, Steps, bounded
 from ._errors import InvalidRequest, K2VError, LeaseLost, OutcomeUnknown, PreconditionFailed, Unavailable
 from ._items import Value
 from ._partition import BasePartition, close_take, delete, key_pager, take_until, transact
-from ._transaction import Op, Result, _op, send
+from ._transaction import Op, Result, _op, write_on_lease
 
 HEX_U64 = r"\+?0*[0-9a-fA-F]{1,16}"
 JOB_KEY = re.compile(rf"~job/([+0-9][0-9]{{12}})/{HEX_U64}(?:-{HEX_U64})?/\+?([0-9]+)(L?)/(.+)", re.DOTALL)
@@ -339,8 +339,7 @@ def _requeue(self: BaseJob, op: Op) -> Steps[str | None]:
 
 
 def _apply(self: BaseJob, op: Op) -> Steps[Result]:
-    [result] = yield from send(self._caller, self._partition.key, [op], line=Line.LEASES)
-    return result
+    return write_on_lease(self._caller, self._partition.key, op)
 
 
 def _count(partition: BasePartition) -> Steps[tuple[Counter[str], float]]:

@@ -1,9 +1,12 @@
 """The operations of a transaction, their results, and the request that carries them."""
 
+# Otherwise each call would evaluate the annotations of its inner functions.
+from __future__ import annotations
+
 import base64
 import os
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from . import _arguments as arguments
@@ -26,12 +29,12 @@ class Op:
     _fields: Mapping[str, object]
 
     @staticmethod
-    def get(sort_key: str, *, condition: str | Omitted = OMITTED) -> "Op":
+    def get(sort_key: str, *, condition: str | Omitted = OMITTED) -> Op:
         """Reads an item."""
         return _op(sort_key, {}, condition, get=True)
 
     @staticmethod
-    def check(sort_key: str, condition: str) -> "Op":
+    def check(sort_key: str, condition: str) -> Op:
         """Makes the transaction depend on an item that it does not change."""
         return _op(sort_key, {}, condition)
 
@@ -44,12 +47,12 @@ class Op:
         get: bool = False,
         expires_in: ExpiresIn = OMITTED,
         expires_at: ExpiresAt = OMITTED,
-    ) -> "Op":
+    ) -> Op:
         """Writes a value in place of all that the item has."""
         return _op(sort_key, {"set": _base64(value), **arguments.expiry(expires_in, expires_at)}, condition, get)
 
     @staticmethod
-    def delete(sort_key: str, *, condition: str | Omitted = OMITTED, get: bool = False) -> "Op":
+    def delete(sort_key: str, *, condition: str | Omitted = OMITTED, get: bool = False) -> Op:
         """Deletes all values of an item."""
         return _op(sort_key, {"delete": True}, condition, get)
 
@@ -64,7 +67,7 @@ class Op:
         get: bool = False,
         expires_in: ExpiresIn = OMITTED,
         expires_at: ExpiresAt = OMITTED,
-    ) -> "Op":
+    ) -> Op:
         """Adds to an integer, as the partition's `incr` does."""
         bounds = {name: arguments.integer(name, n) for name, n in (("min", min), ("max", max)) if n is not OMITTED}
         action = {"add": arguments.integer("by", by), **bounds, **arguments.expiry(expires_in, expires_at)}
@@ -78,7 +81,7 @@ class Op:
         get: bool = False,
         expires_in: ExpiresIn = OMITTED,
         expires_at: ExpiresAt = OMITTED,
-    ) -> "Op":
+    ) -> Op:
         """Gives an item a new expiry, which may be `NEVER`. A missing item stays missing."""
         if expires_in is OMITTED and expires_at is OMITTED:
             raise InvalidRequest("touch needs expires_in or expires_at, which may be NEVER")
@@ -93,13 +96,13 @@ class Op:
         delay: Duration = 0,
         expires_in: ExpiresIn = OMITTED,
         expires_at: ExpiresAt = OMITTED,
-    ) -> "Op":
+    ) -> Op:
         """Adds a job to the partition's `Queue`. Its name is random by default, and need not be unique."""
         action = {"enqueue": _base64(value), **_delay(delay), **arguments.expiry(expires_in, expires_at)}
         return _op(os.urandom(16).hex() if name is OMITTED else name, action)
 
     @staticmethod
-    def requeue(sort_key: str, *, delay: Duration = 0) -> "Op":
+    def requeue(sort_key: str, *, delay: Duration = 0) -> Op:
         """Makes the job with this key due after `delay`, under a new key. The transaction fails if the job is gone."""
         return _op(sort_key, {"requeue": True, **_delay(delay)})
 
@@ -140,14 +143,7 @@ class Result(Version):
         return self._before
 
 
-def send(
-    caller: Caller,
-    partition_key: str,
-    ops: Iterable[Op],
-    deadline: float | None = None,
-    line: Line = Line.USUAL,
-    unsettled: Unsettled | None = None,
-) -> Steps[list[Result]]:
+def send(caller: Caller, partition_key: str, ops: Iterable[Op]) -> Steps[list[Result]]:
     def parse(answer: Answer) -> list[Result]:
         entries = answer.json()["results"]
         return [_result(partition_key, op, entry) for op, entry in zip(fields, entries, strict=True)]
@@ -158,13 +154,37 @@ def send(
     if len(fields) > limits.OPERATIONS_MAX:
         raise InvalidRequest(f"one step takes at most {limits.OPERATIONS_MAX} items, not {len(fields)}: split them")
     safety = Safety.READ if all(op.keys() <= {"sk", "if", "get"} for op in fields) else Safety.IDENTIFIED_WRITE
-    body = wire.body({"ops": fields})
-    call = Call(
-        "POST", safety, partition_key, {"transact": ""}, body=body, deadline=deadline, line=line, unsettled=unsettled
-    )
-    # Calls on a lock or a lease travel alone, because their time runs while others are transferred.
-    call.may_share = line is Line.USUAL and not unsettled and len(body) <= limits.PIPELINE_ENTRY_BYTES_MAX
-    return (yield from caller.call(call, parse))
+    return (yield from caller.call(_call(partition_key, fields, safety), parse))
+
+
+def write(caller: Caller, partition_key: str, op: Op) -> Steps[Version]:
+    """One `Op.set`. It is the most frequent write, and its caller needs no whole `Result`."""
+    return caller.call(_call(partition_key, [op._fields], Safety.IDENTIFIED_WRITE), _version)
+
+
+def write_on_lease(
+    caller: Caller,
+    partition_key: str,
+    op: Op,
+    deadline: float | None = None,
+    line: Line = Line.LEASES,
+    unsettled: Unsettled | None = None,
+) -> Steps[Result]:
+    """Begins, renews or ends a lease. It travels alone, because the lease would run while others are transferred."""
+    call = _call(partition_key, [op._fields], Safety.IDENTIFIED_WRITE)
+    call = replace(call, deadline=deadline, line=line, unsettled=unsettled, may_share=False)
+    return caller.call(call, lambda answer: _result(partition_key, op._fields, *answer.json()["results"]))
+
+
+def _call(partition_key: str, ops: list[Mapping[str, object]], safety: Safety) -> Call:
+    body = wire.body({"ops": ops})
+    is_small = len(body) <= limits.PIPELINE_ENTRY_BYTES_MAX
+    return Call("POST", safety, partition_key, {"transact": ""}, body=body, may_share=is_small)
+
+
+def _version(answer: Answer) -> Version:
+    [entry] = answer.json()["results"]
+    return Version(entry.get("ct", ""), entry.get("etag", ""))
 
 
 def _op(sort_key: str, action: Mapping[str, object], condition: str | Omitted = OMITTED, get: bool = False) -> Op:
