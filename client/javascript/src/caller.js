@@ -438,7 +438,7 @@ export class Caller {
       this.now(),
     )
     const bodyHash = call.body ? await sha256(call.body) : EMPTY_SHA256
-    const unsigned = { ...call.headers, host: endpoint.host, 'x-amz-content-sha256': bodyHash }
+    const unsigned = { host: endpoint.host, 'x-amz-content-sha256': bodyHash, ...call.headers }
     const headers = await signer.headers(call.method, path, query, unsigned, bodyHash)
     if (!Object.values(headers).every(isPrintable)) {
       throw new InvalidRequest(

@@ -25,14 +25,17 @@ export class Signer {
 
   async headers(method, path, query, headers, bodyHash) {
     const { accessKeyId, sessionToken } = this.#credentials
-    const signed = { ...headers, 'x-amz-date': this.#date }
+    // In Node.js 20, adding to an object that a spread has made is slow.
+    const signed = Object.assign({}, headers)
+    signed['x-amz-date'] = this.#date
     if (sessionToken) signed['x-amz-security-token'] = sessionToken
     const fields = [
       `Credential=${accessKeyId}/${this.#scope}`,
       `SignedHeaders=${Object.keys(signed).sort().join(';')}`,
       `Signature=${await this.#signature(method, path, query, signed, bodyHash)}`,
     ]
-    return { ...signed, authorization: `${ALGORITHM} ${fields.join(', ')}` }
+    signed.authorization = `${ALGORITHM} ${fields.join(', ')}`
+    return signed
   }
 
   async query(method, path, query, headers, bodyHash, seconds) {
