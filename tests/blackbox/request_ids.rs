@@ -112,6 +112,34 @@ fn copies_that_race_count_once() {
 }
 
 #[test]
+fn the_copies_of_a_take_may_differ_only_in_their_wait() {
+    let node = shared_node();
+    let client = node.client();
+    let pk = unique("take");
+    let id = id_at(now_s());
+    let take = |field: &str, value: Value| {
+        let request = client.request("POST", Some(&pk), &[("take", "")]);
+        client.call(request.with_body(json!({ "id": id, field: value }).to_string()))
+    };
+    client.fill(&pk, &["a", "b"]);
+
+    for wait in [600, 0] {
+        let taken = take("wait", json!(wait)).expect(200).json();
+        assert_eq!(taken["items"][0]["sk"], "a");
+    }
+    for (field, value) in [
+        ("prefix", json!("b")),
+        ("start", json!("b")),
+        ("end", json!("b")),
+        ("limit", json!(2)),
+        ("reverse", json!(true)),
+        ("lease", json!(30)),
+    ] {
+        check_error(&take(field, value), 400, "RequestIdReused");
+    }
+}
+
+#[test]
 fn an_id_belongs_to_one_request_of_one_key_in_one_partition() {
     let node = shared_node();
     let tenants = Tenants::new(&node);
