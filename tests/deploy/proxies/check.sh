@@ -87,6 +87,10 @@ check_calls() { # NAME
         --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" --request PUT --data-binary @value \
         "$K2V_ENDPOINT/$K2V_BUCKET/$1//a/../b?sort_key=raw"
     "$cli" get "$1//a/../b" raw | cmp - value
+    curl --silent --show-error --fail-with-body --aws-sigv4 "aws:amz:$AWS_REGION:k2v" \
+        --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" --data-binary '{"entries":[{"pk":"p","sk":"a"},{"pk":"q","sk":"b"}]}' \
+        "$K2V_ENDPOINT/$K2V_BUCKET?pipeline=" >pipeline.log
+    [ "$(grep -c '"status":404' pipeline.log)" -eq 2 ] || fail "$1: a Pipeline"
     "$cli" watch "$1" >watch.log &
     watch=$!
     await is_watched "$1"
@@ -119,7 +123,22 @@ check_lost_answers() { # PROGRAM
         stop_proxy
         [ "$(grep -cx "$method" writes.log)" -eq 2 ] || fail "$1 did not send each $method exactly once"
     done
+    check_unfinished_pipeline "$1"
     kill "$nodes"
+}
+
+# The same nodes never end this answer, so a proxy that buffers or compresses it would hold its first line back.
+check_unfinished_pipeline() { # PROGRAM
+    local version client
+    start_proxy "$1"
+    for version in --http2 --http1.1; do
+        : >lines.log
+        curl --silent --no-buffer --compressed "$version" --data-binary '{}' "$K2V_ENDPOINT/b?pipeline=" >>lines.log &
+        client=$!
+        await grep -q '^{"index":0.*}$' lines.log
+        kill "$client"
+    done
+    stop_proxy
 }
 
 is_watched() { # PARTITION

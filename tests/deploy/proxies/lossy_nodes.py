@@ -1,4 +1,7 @@
-"""Two nodes that lose the answer to every write. They print their port, and then the method of each write."""
+"""Two nodes that lose the answer to every write. They print their port, and then the method of each write.
+
+Of a Pipeline's answer they send only the first line, as if the other entries were slow.
+"""
 
 import threading
 from contextlib import suppress
@@ -23,8 +26,18 @@ class Node(BaseHTTPRequestHandler):
 
     def write(self) -> None:
         self.rfile.read(int(self.headers.get("content-length", 0)))
+        if "?pipeline" in self.path:
+            return self.begin_pipeline()
         print(self.command, flush=True)
         self.close_connection = True
+
+    def begin_pipeline(self) -> None:
+        line = b'{"index":0,"alone":true}\n'
+        self.send_response_only(200)
+        self.send_header("content-type", "application/x-ndjson")
+        self.send_header("transfer-encoding", "chunked")
+        self.end_headers()
+        self.wfile.write(b"%x\r\n%b\r\n" % (len(line), line))
 
     do_GET = do_HEAD = read
     do_PUT = do_DELETE = do_POST = write
