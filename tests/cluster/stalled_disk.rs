@@ -5,17 +5,22 @@ use std::path::PathBuf;
 use std::process::Command;
 use troupe_harness::{Cluster, Home, wait_for_text, wait_until};
 
-/// Starts `nodes` nodes. The last one's syncs hang while the returned file exists.
-pub(crate) fn start_with_a_disk_that_stalls(nodes: usize, tools: &Home) -> (Cluster, PathBuf) {
-    let library = tools.path().join("stalled_disk.so");
-    let sign = tools.path().join("stalled");
-    let source = tools.write("stalled_disk.c", include_str!("stalled_disk.c"));
+/// Compiles C code for `LD_PRELOAD`.
+pub(crate) fn shared_library(tools: &Home, code: &str) -> PathBuf {
+    let library = tools.path().join("preloaded.so");
     let built = Command::new("cc")
         .args(["-shared", "-fPIC", "-o"])
         .arg(&library)
-        .arg(source)
+        .arg(tools.write("preloaded.c", code))
         .status();
     assert!(built.unwrap().success());
+    library
+}
+
+/// Starts `nodes` nodes. The last one's syncs hang while the returned file exists.
+pub(crate) fn start_with_a_disk_that_stalls(nodes: usize, tools: &Home) -> (Cluster, PathBuf) {
+    let library = shared_library(tools, include_str!("stalled_disk.c"));
+    let sign = tools.path().join("stalled");
     let mut cluster = Cluster::start(nodes);
     cluster.stop(nodes - 1);
     let environment = [
