@@ -100,7 +100,8 @@ fn a_scrub_has_every_shard_refilled_that_lacks_rows() {
     let log = wait_for_text("scrub done", || cluster.node(1).log());
     assert!(log.matches("lacks rows").count() > 1, "{log}");
 
-    cluster.wait_for_gauge(1, "items", 5);
+    // The tree's count of its rows still includes the hidden ones.
+    cluster.wait_for_gauge(1, "items", 5 + PARTITIONS.len() as u64);
     for at in 0..3 {
         for pk in PARTITIONS {
             assert!(cluster.client(at).read(pk, "victim").holds(&[Some(VALUE)]));

@@ -1,6 +1,7 @@
 use crate::cluster::Lender;
 use crate::{Cli, Config, Process, program};
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
@@ -96,7 +97,8 @@ pub fn damage(dir: &Path, bytes: &[u8], by: &[u8]) {
 
 /// Hides the rows with these keys from the trees below `dir`, as a flipped bit in a key or a branch
 /// page might. Their digests and counters stay. Each page must keep at least one row, and the node
-/// must have stopped cleanly. Returns the number of hidden rows, including those on stale pages.
+/// must have stopped cleanly since they were written. It may have started again, if it hangs now.
+/// Returns the number of hidden rows, including those on stale pages.
 ///
 /// ```text
 /// leaf page of LMDB:  number u64, unused u16, flags u16 (2: a leaf), end of the places u16, unused u16, places [u16] … rows
@@ -138,6 +140,10 @@ pub fn hide_rows(dir: &Path, is_hidden: impl Fn(&[u8]) -> bool) -> usize {
         let end = (HEAD_BYTES + 2 * kept.len()) as u16;
         page[12..14].copy_from_slice(&end.to_le_bytes());
     }
-    fs::write(&path, data).expect("the tree is writable");
+
+    // In place, because a running node has mapped the file.
+    let file = fs::File::options().write(true).open(&path);
+    file.and_then(|file| file.write_all_at(&data, 0))
+        .expect("the tree is writable");
     hidden
 }
