@@ -92,6 +92,8 @@ async fn the_library_has_the_behaviours_of_every_client() {
         iterated_job_is_renewed();
         lost_lease_is_reported(&cluster);
         burst_of_calls_waits_in_line(&cluster);
+        stopped_worker_costs_no_attempt(&cluster, &bucket);
+        unsent_claim_is_unavailable(&cluster);
         wrong_address_is_named(&cluster);
         crashing_job_spares_its_batch(&bucket);
         queue_is_counted(&bucket);
@@ -1489,7 +1491,69 @@ async fn lost_lease_is_reported(partition: &Partition, cluster: &Cluster) {
     assert_eq!(losses.len(), 1);
 }
 
-async fn burst_of_calls_waits_in_line(partition: &Partition, cluster: &Cluster) {
+async fn stopped_worker_costs_no_attempt(
+    partition: &Partition,
+    cluster: &Cluster,
+    bucket: &Bucket,
+) {
+    let direct = Queue::new(partition);
+    let dead = bucket.partition(format!("{}/dead", partition.key()));
+    let (away, proxy) = behind_proxy(partition, cluster, "hold");
+    let queue = Queue::new(&away).lease(HOUR).dead_letter(1, &dead);
+
+    // The stop comes when the job is leased, and the answer has not arrived.
+    direct.put("first").await.unwrap();
+    let mut jobs = queue.jobs_until(async {
+        while direct.stats().await.unwrap().leased == 0 {
+            tokio::time::sleep(MOMENT / 10).await;
+        }
+    });
+    let job = jobs.try_next().await.unwrap().unwrap();
+    assert_eq!(job.attempts, 1);
+    assert!(job.ack().await.unwrap());
+    let before = proxy.writes();
+    assert!(jobs.next().await.is_none());
+    assert_eq!(proxy.writes(), before);
+
+    // The proxy keeps the idle worker's take open at the node.
+    proxy.set_script("pass");
+    let before = proxy.writes();
+    let mut jobs = queue.jobs_until(writes_arrive(&proxy, before + 1));
+    assert!(jobs.next().await.is_none());
+    direct.put("second").await.unwrap();
+    assert_eq!(direct.take(HOUR, 1).await.unwrap()[0].attempts, 1);
+}
+
+async fn unsent_claim_is_unavailable(partition: &Partition, cluster: &Cluster) {
+    let (bucket, proxy) = behind_gate(cluster);
+    let gated = bucket.partition(partition.key());
+    let keys: Vec<_> = (0..100).map(|n| n.to_string()).collect();
+    let burst = try_join_all(
+        keys.iter()
+            .map(|sk| bucket.insert_item(gated.key(), sk, "gated", None)),
+    );
+    let lock = Lock::new(&gated, "lock");
+    let claim = async {
+        writes_arrive(&proxy, 100).await;
+        let error = lock.try_acquire(Duration::ZERO).await.unwrap_err();
+        proxy.set_script("pass");
+        Ok(error)
+    };
+
+    let (_, error) = tokio::try_join!(burst, claim).unwrap();
+    assert_eq!(error.class(), ErrorClass::Unavailable);
+    assert!(error.to_string().contains("in line"), "{error}");
+    assert!(lock.try_acquire(Duration::ZERO).await.unwrap().is_some());
+}
+
+async fn writes_arrive(proxy: &FaultyProxy, count: usize) {
+    while proxy.writes() < count {
+        tokio::time::sleep(MOMENT / 10).await;
+    }
+}
+
+/// A patient client, whose writes of the word "gated" the proxy holds.
+fn behind_gate(cluster: &Cluster) -> (Bucket, FaultyProxy) {
     let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "gate+");
     let key = &cluster.credentials;
     let builder = K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret);
@@ -1498,6 +1562,11 @@ async fn burst_of_calls_waits_in_line(partition: &Partition, cluster: &Cluster) 
         .build()
         .unwrap()
         .bucket(BUCKET);
+    (bucket, proxy)
+}
+
+async fn burst_of_calls_waits_in_line(partition: &Partition, cluster: &Cluster) {
+    let (bucket, proxy) = behind_gate(cluster);
     let gated = bucket.partition(partition.key());
     Queue::new(partition).put("v").await.unwrap();
     let job = Queue::new(&gated).take(HOUR, 1).await.unwrap().remove(0);
@@ -1511,9 +1580,7 @@ async fn burst_of_calls_waits_in_line(partition: &Partition, cluster: &Cluster) 
             .map(|sk| bucket.insert_item(gated.key(), sk, "gated", None)),
     );
     let check = async {
-        while proxy.writes() < before + 100 {
-            tokio::time::sleep(MOMENT / 10).await;
-        }
+        writes_arrive(&proxy, before + 100).await;
         assert!(tokio::time::timeout(MOMENT, gated.get("a")).await.is_err());
         assert_eq!(proxy.writes(), before + 100);
         assert!(job.extend(HOUR).await?);

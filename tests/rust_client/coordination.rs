@@ -5,7 +5,7 @@ use crate::program::Program;
 use serde_json::json;
 use std::io::{BufRead, BufReader, Read};
 use std::process::ChildStdout;
-use troupe_harness::{Home, Process, shared_node, unique};
+use troupe_harness::{Home, Process, shared_node, unique, wait_for_text};
 
 /// Starts `k2v-cli` with a command whose own child holds the output, and waits until that runs.
 fn start_sleeper(program: &Program, arguments: &str) -> (Process, BufReader<ChildStdout>) {
@@ -216,6 +216,30 @@ fn sigterm_lets_the_running_job_finish_and_the_worker_takes_no_other() {
     let stats = program.ok("queue jobs").text();
     assert!(
         stats.starts_with("due: 1\ndelayed: 1\nleased: 0\noldest_age: "),
+        "{stats}"
+    );
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn a_job_that_is_being_taken_at_sigterm_still_runs() {
+    let node = shared_node();
+    let program = Program::at(&node, &unique("taking"));
+    program.ok("enqueue jobs first");
+    program.ok("enqueue jobs second");
+    let proxy = FaultyProxy::start(node.addr, "hold");
+    let mut worker = program
+        .with("K2V_ENDPOINT", &proxy.endpoint)
+        .start(&["work", "jobs", "--lease", "1h", "--", "cat"]);
+
+    wait_for_text("leased: 1", || program.ok("queue jobs").text());
+    worker.terminate();
+    let output = std::io::read_to_string(worker.child.stdout.take().unwrap()).unwrap();
+    assert_eq!(output, "first");
+    assert_eq!(worker.wait().code(), Some(143));
+    let stats = program.ok("queue jobs").text();
+    assert!(
+        stats.starts_with("due: 1\ndelayed: 0\nleased: 0"),
         "{stats}"
     );
 }

@@ -52,6 +52,8 @@ pub struct Call {
     /// For how long a call with an id waits out 429s, if that is less than the retry policy allows.
     pub(crate) patience: Option<Duration>,
     pub(crate) line: Line,
+    /// The id of the request that this call repeats, of which a copy may have been applied.
+    pub(crate) repeated_id: Option<String>,
 }
 
 /// The calls that share one [`limits::CALLS_MAX`].
@@ -375,6 +377,7 @@ impl Call {
             held: None,
             patience: None,
             line: Line::Usual,
+            repeated_id: None,
         }
     }
 

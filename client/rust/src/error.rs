@@ -83,6 +83,13 @@ pub enum Error {
         /// The time allowed.
         after: Duration,
     },
+    /// The wait for a lock or a job ended before its request had its turn among the client's
+    /// [calls](limits::CALLS_MAX).
+    #[error(
+        "the request was still in line behind {} other calls of this client",
+        limits::CALLS_MAX
+    )]
+    Busy,
     /// No connection could be made: nothing was sent.
     #[error("cannot connect to {endpoint}")]
     Connect {
@@ -240,6 +247,7 @@ impl Error {
             | Self::Server(remote) => Some(remote),
             Self::OutcomeUnknown(cause) => cause.remote(),
             Self::Timeout { .. }
+            | Self::Busy
             | Self::Connect { .. }
             | Self::Tls { .. }
             | Self::Disconnected(..)
@@ -305,6 +313,7 @@ impl Error {
             | Self::InsufficientStorage(_)
             | Self::Server(_)
             | Self::Timeout { .. }
+            | Self::Busy
             | Self::Connect { .. }
             | Self::Tls { .. }
             | Self::Disconnected(..)

@@ -56,8 +56,13 @@ pub const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(30);
 pub const TAKE_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// How much silence may follow a lock's or a queue's `wait`: longer than one fault stops
-/// transactions. The caller then sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
+/// transactions. The caller then sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown), unless
+/// no request can have been applied.
 pub const WAIT_GRACE: Duration = Duration::from_secs(10);
+
+/// How much silence a [stopped](crate::Queue::jobs_until) worker accepts while it asks what its
+/// last take has leased: enough to leave a frozen node, and less than Docker's 10 s until SIGKILL.
+pub const STOP_GRACE: Duration = Duration::from_secs(5);
 
 /// The default lease of a lock or a job.
 pub const LEASE: Duration = Duration::from_secs(30);

@@ -11,7 +11,7 @@ use crate::expiry::Expiry;
 use crate::limits;
 use crate::nonce::nonce;
 use crate::op::{Op, OpResult};
-use crate::outage::Reporter;
+use crate::outage::{Reporter, Wait};
 use crate::partition::Partition;
 use crate::token::ETag;
 use crate::transact::written;
@@ -81,7 +81,9 @@ impl Lock {
         if self.lease.is_zero() {
             return Err(InvalidArgument::ZeroDuration { name: "lease" }.into());
         }
-        self.reporter.outlast(wait, |wait| self.claim(wait)).await
+        Wait::default()
+            .outlast(wait, &self.reporter, |wait| self.claim(wait))
+            .await
     }
 
     async fn claim(&self, wait: Duration) -> Result<Option<HeldLock>, Error> {

@@ -1,37 +1,187 @@
-//! How the wait for a job or a lock outlasts errors that may pass.
+//! How the wait for a job or a lock outlasts errors that may pass, and what is known when it ends.
+//!
+//! The calls that run within a [`Wait`] report their progress through this module's functions.
+//! For other calls, those do nothing.
 
 use crate::error::{Error, ErrorClass};
 use crate::limits;
 use crate::retry::RetryPolicy;
-use futures_util::future::{Either, select};
-use std::cell::Cell;
-use std::fmt;
-use std::sync::Arc;
+use futures_util::future::Either;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::watch;
+use std::{fmt, mem};
 use tokio::time::{Instant, sleep, sleep_until};
 
 tokio::task_local! {
-    static END: watch::Sender<Instant>;
-    static CAUSE: Cell<Option<Error>>;
+    static WAIT: Wait;
+}
+
+/// One wait for a job or a lock. Its calls run one after the other.
+#[derive(Clone, Default)]
+pub(crate) struct Wait(Arc<Mutex<Progress>>);
+
+#[derive(Default)]
+struct Progress {
+    /// The end of the latest transfer. For an upload it is an estimate.
+    active_until: Option<Instant>,
+    /// The last error of a call that goes on.
+    cause: Option<Error>,
+    copy: CopyState,
+    /// The id of a write whose copy has ended without an outcome.
+    unsettled_id: Option<String>,
+}
+
+/// Where the present copy of a write is, with its request id.
+#[derive(Default)]
+enum CopyState {
+    #[default]
+    Idle,
+    InLine(String),
+    Sent(String),
+    /// The wait has ended, so no copy may leave.
+    Abandoned,
+}
+
+impl Wait {
+    /// Repeats `attempt`, which gets the time that is left of `length`, after each error that may
+    /// pass within it.
+    pub(crate) async fn outlast<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        length: Duration,
+        reporter: &Reporter,
+        attempt: impl Fn(Duration) -> F,
+    ) -> Result<T, Error> {
+        let started = Instant::now();
+        let time_left = || length.saturating_sub(started.elapsed());
+        let mut failures = 0_u32;
+
+        let attempts = Box::pin(async {
+            loop {
+                let error = match attempt(time_left()).await {
+                    Ok(outcome) => return Ok(outcome),
+                    Err(error) => error,
+                };
+
+                failures = failures.saturating_add(1);
+                let pause = error.retry_after().unwrap_or_default()
+                    + RetryPolicy::default().pause(failures, rand::random());
+                if pause >= time_left() {
+                    return Err(error);
+                }
+                reporter.excuse(error)?;
+                sleep(pause).await;
+            }
+        });
+        self.bound(length, limits::WAIT_GRACE, attempts).await
+    }
+
+    /// Runs `calls` for `length`, and then until they have transferred nothing for `grace`.
+    pub(crate) async fn bound<T>(
+        &self,
+        length: Duration,
+        grace: Duration,
+        calls: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let after = length.saturating_add(grace);
+        let overdue = async {
+            sleep(after).await;
+            while let Some(end) = self.prolonged_end(grace) {
+                sleep_until(end).await;
+            }
+        };
+
+        tokio::select! {
+            biased;
+            outcome = WAIT.scope(self.clone(), calls) => outcome,
+            () = overdue => Err(self.give_up(after)),
+        }
+    }
+
+    /// Ends the wait. Returns the id of a write that may have been applied without an answer.
+    pub(crate) fn abandon(&self) -> Option<String> {
+        let mut progress = self.progress();
+        match mem::replace(&mut progress.copy, CopyState::Abandoned) {
+            CopyState::Sent(id) => Some(id),
+            _ => progress.unsettled_id.take(),
+        }
+    }
+
+    fn give_up(&self, after: Duration) -> Error {
+        let silence = match self.progress().copy {
+            CopyState::InLine(_) => Error::Busy,
+            _ => Error::Timeout { after },
+        };
+        let cause = self.progress().cause.take().unwrap_or(silence);
+        match self.abandon() {
+            Some(_) => Error::OutcomeUnknown(Box::new(cause)),
+            None => cause,
+        }
+    }
+
+    /// When the grace after the latest transfer ends, unless that has passed.
+    fn prolonged_end(&self, grace: Duration) -> Option<Instant> {
+        let end = self.progress().active_until? + grace;
+        (end > Instant::now()).then_some(end)
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A copy of the write with this id joins the line.
+pub(crate) fn copy_waits(id: &str) {
+    record(|progress| progress.copy = CopyState::InLine(id.to_owned()));
+}
+
+/// The copy has its turn. Fails if the wait has ended meanwhile: a cancelled task may run a little
+/// longer on another thread, and must not send what was reported as never sent.
+pub(crate) fn copy_leaves() -> Result<(), Error> {
+    let mut verdict = Ok(());
+    record(|progress| match &mut progress.copy {
+        CopyState::InLine(id) => progress.copy = CopyState::Sent(mem::take(id)),
+        CopyState::Abandoned => verdict = Err(Error::Busy),
+        // It is a read.
+        CopyState::Idle | CopyState::Sent(_) => {}
+    });
+    verdict
+}
+
+/// The copy has succeeded, or failed with this error.
+pub(crate) fn copy_ended(error: Option<&Error>) {
+    record(|progress| match (mem::take(&mut progress.copy), error) {
+        // These outcomes are recorded, so they hold for the earlier copies too.
+        (_, None | Some(Error::PreconditionFailed(_))) => {
+            progress.unsettled_id = None;
+            progress.cause = None;
+        }
+        (CopyState::Sent(id), Some(error)) if error.leaves_outcome_open() => {
+            progress.unsettled_id = Some(id);
+        }
+        _ => {}
+    });
 }
 
 /// Keeps the error of a call that goes on, in case its task's wait ends first.
 pub(crate) fn blame(error: Error) {
-    _ = CAUSE.try_with(|cause| cause.set(Some(error)));
+    record(|progress| progress.cause = Some(error));
 }
 
 /// A transfer lets its task's wait go on for `time` and the grace.
 pub(crate) fn prolong(time: Duration) {
-    _ = END.try_with(|end| end.send_replace(Instant::now() + time + limits::WAIT_GRACE));
+    record(|progress| progress.active_until = Some(Instant::now() + time));
 }
 
-/// Lets `future` prolong the present task's wait from another task.
+/// Lets `future` report to the present task's wait from another task.
 pub(crate) fn inherit<F: Future>(future: F) -> impl Future<Output = F::Output> {
-    match END.try_with(Clone::clone) {
-        Ok(end) => Either::Left(END.scope(end, future)),
+    match WAIT.try_with(Clone::clone) {
+        Ok(wait) => Either::Left(WAIT.scope(wait, future)),
         Err(_) => Either::Right(future),
     }
+}
+
+fn record(change: impl FnOnce(&mut Progress)) {
+    _ = WAIT.try_with(|wait| change(&mut wait.progress()));
 }
 
 /// Receives the errors that are not returned. By default it logs a warning.
@@ -47,56 +197,6 @@ impl Reporter {
         }
         Ok(())
     }
-
-    /// Repeats `attempt`, which gets the time that is left of `wait`, after each error that may
-    /// pass within it.
-    pub(crate) async fn outlast<T, F: Future<Output = Result<T, Error>>>(
-        &self,
-        wait: Duration,
-        attempt: impl Fn(Duration) -> F,
-    ) -> Result<T, Error> {
-        let started = Instant::now();
-        let time_left = || wait.saturating_sub(started.elapsed());
-        let after = wait.saturating_add(limits::WAIT_GRACE);
-        let mut failures = 0_u32;
-
-        loop {
-            let overdue = async {
-                sleep(after.saturating_sub(started.elapsed())).await;
-                // The attempt may have prolonged its time.
-                let end = || END.with(|end| *end.borrow());
-                while end() > Instant::now() {
-                    sleep_until(end()).await;
-                }
-                Err(Error::OutcomeUnknown(Box::new(
-                    CAUSE.with(Cell::take).unwrap_or(Error::Timeout { after }),
-                )))
-            };
-
-            let bounded = CAUSE.scope(
-                Cell::default(),
-                select(Box::pin(attempt(time_left())), Box::pin(overdue)),
-            );
-            let error = match END
-                .scope(watch::Sender::new(started), bounded)
-                .await
-                .factor_first()
-                .0
-            {
-                Ok(outcome) => return Ok(outcome),
-                Err(error) => error,
-            };
-
-            failures = failures.saturating_add(1);
-            let pause = error.retry_after().unwrap_or_default()
-                + RetryPolicy::default().pause(failures, rand::random());
-            if pause >= time_left() {
-                return Err(error);
-            }
-            self.excuse(error)?;
-            sleep(pause).await;
-        }
-    }
 }
 
 impl Default for Reporter {
@@ -110,5 +210,52 @@ impl Default for Reporter {
 impl fmt::Debug for Reporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Reporter")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn send(id: &str) {
+        copy_waits(id);
+        copy_leaves().unwrap();
+    }
+
+    #[test]
+    fn a_write_is_unsettled_from_its_first_copy_that_may_arrive_until_its_outcome() {
+        let lost = Error::Disconnected("reset".into(), None);
+        let refused = Error::SlowDown(Box::default());
+        let taken = Error::PreconditionFailed(Box::default());
+        for (ends, expected) in [
+            (vec![Some(&refused)], None),
+            (vec![Some(&lost), Some(&refused)], Some("id")),
+            (vec![Some(&lost), Some(&taken)], None),
+            (vec![Some(&lost), None], None),
+        ] {
+            let wait = Wait::default();
+            WAIT.sync_scope(wait.clone(), || {
+                for end in &ends {
+                    send("id");
+                    copy_ended(*end);
+                }
+            });
+            assert_eq!(wait.abandon().as_deref(), expected, "{ends:?}");
+        }
+    }
+
+    #[test]
+    fn a_copy_is_either_reported_as_sent_or_never_leaves() {
+        let sent = Wait::default();
+        WAIT.sync_scope(sent.clone(), || send("id"));
+        assert_eq!(
+            sent.give_up(Duration::ZERO).class(),
+            ErrorClass::OutcomeUnknown
+        );
+
+        let in_line = Wait::default();
+        WAIT.sync_scope(in_line.clone(), || copy_waits("id"));
+        assert!(matches!(in_line.give_up(Duration::ZERO), Error::Busy));
+        assert!(WAIT.sync_scope(in_line, copy_leaves).is_err());
     }
 }

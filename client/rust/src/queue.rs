@@ -1,18 +1,20 @@
 //! A queue whose jobs come back until they are acknowledged.
 
+use crate::call::{Call, Line};
 use crate::error::{Error, InvalidArgument, InvalidResponse};
 use crate::item::{IntoData, Value};
 use crate::limits;
 use crate::nonce::nonce;
-use crate::op::{Op, WirePage};
-use crate::outage::Reporter;
+use crate::op::{Op, WirePage, WireTake};
+use crate::outage::{Reporter, Wait};
 use crate::partition::Partition;
 use crate::range::KeyRange;
 use crate::seconds::Seconds;
 use bytes::Bytes;
-use futures_util::stream;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
+use futures_util::{FutureExt, stream};
 use serde::Deserialize;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, oneshot};
@@ -28,7 +30,7 @@ use tokio::time::{Instant, timeout};
 /// use futures_util::TryStreamExt;
 /// let queue = k2v_client::Queue::new(&mail);
 /// queue.put("welcome ann").await?;
-/// let mut jobs = queue.jobs();
+/// let mut jobs = queue.jobs_until(tokio::signal::ctrl_c());
 /// while let Some(job) = jobs.try_next().await? {
 ///     println!("{:?}", job.value);
 ///     job.ack().await?;
@@ -99,17 +101,19 @@ impl Queue {
 
     /// Leases up to `limit` jobs (at most 1,000). Returns none if no job becomes due within `wait`,
     /// which outlasts an outage. Each job spends an attempt, so one that was taken before, or has
-    /// only one attempt, comes alone.
+    /// only one attempt, comes alone. If the future is dropped, a job may still spend an attempt.
     pub async fn take(&self, wait: Duration, limit: u64) -> Result<Vec<Job>, Error> {
-        self.take_reporting(wait, limit, drop).await
+        self.take_until(wait, limit, pending(), drop).await
     }
 
-    /// Like [`take`](Self::take). `on_moved` gets the name of each job that it moves to the dead
-    /// letters.
-    pub async fn take_reporting(
+    /// Like [`take`](Self::take), but the wait also ends at `stop`. If the request that is under
+    /// way then has leased jobs, they are returned, and the caller should run them. `on_moved` gets
+    /// the name of each job that is moved to the dead letters.
+    pub async fn take_until(
         &self,
         wait: Duration,
         limit: u64,
+        stop: impl Future<Output = ()>,
         on_moved: impl Fn(String),
     ) -> Result<Vec<Job>, Error> {
         self.check()?;
@@ -119,20 +123,55 @@ impl Queue {
             limit
         };
         let range = KeyRange::all().limit(limit);
-        self.reporter
-            .outlast(wait, |wait| self.take_live(&range, wait, &on_moved))
-            .await
+
+        // A move to the dead letters holds this, because an interrupted move doubles its job.
+        let moving = Mutex::new(());
+        let stopped = async {
+            stop.await;
+            timeout(limits::STOP_GRACE, moving.lock()).await.is_ok()
+        };
+
+        let waiting = Wait::default();
+        let take = |wait| self.take_live(&range, wait, &moving, &on_moved);
+        let was_taking = tokio::select! {
+            biased;
+            was_taking = stopped => was_taking,
+            jobs = waiting.outlast(wait, &self.reporter, take) => return jobs,
+        };
+        let Some(id) = waiting.abandon().filter(|_| was_taking) else {
+            return Ok(Vec::new());
+        };
+
+        let closing = Box::pin(self.close_take(id, &range, &on_moved));
+        let closed = Wait::default()
+            .bound(Duration::ZERO, limits::STOP_GRACE, closing)
+            .await;
+        Ok(closed
+            .inspect_err(|error| self.reporter.0(error))
+            .unwrap_or_default())
     }
 
     /// The jobs, without end. Each is taken only when it is asked for, and is [kept](Job::keep). An
-    /// outage is no error. To stop at a signal after the running job, use `StreamExt::take_until`.
+    /// outage is no error. A worker that may be stopped needs [`jobs_until`](Self::jobs_until).
     pub fn jobs(&self) -> BoxStream<'_, Result<Job, Error>> {
-        let takes = stream::repeat(()).then(|()| self.take(Duration::MAX, 1));
-        takes
-            .map_ok(|jobs| stream::iter(jobs).map(Ok))
-            .try_flatten()
-            .map_ok(Job::keep)
-            .boxed()
+        self.jobs_until(pending::<()>())
+    }
+
+    /// The [jobs](Self::jobs) until `stop`, such as a signal. A job that was being taken at that
+    /// moment still comes, so the stop costs no job an attempt, as dropping the stream may.
+    ///
+    /// In an outage, the end can take [`limits::STOP_GRACE`] and cost an attempt.
+    pub fn jobs_until<'a>(
+        &'a self,
+        stop: impl Future + Send + 'a,
+    ) -> BoxStream<'a, Result<Job, Error>> {
+        let stop = async move { _ = stop.await }.shared();
+        let jobs = stream::unfold(stop, move |stop| async move {
+            let taken = self.take_until(Duration::MAX, 1, stop.clone(), drop).await;
+            let job = taken.map(|mut jobs| jobs.pop()).transpose()?;
+            Some((job.map(Job::keep), stop))
+        });
+        jobs.fuse().boxed()
     }
 
     /// Counts the jobs, with one request for each thousand. A job that moves meanwhile may count
@@ -150,6 +189,7 @@ impl Queue {
         &self,
         range: &KeyRange,
         wait: Duration,
+        moving: &Mutex<()>,
         on_moved: &impl Fn(String),
     ) -> Result<Vec<Job>, Error> {
         let started = Instant::now();
@@ -175,18 +215,49 @@ impl Queue {
             };
 
             // A job without attempts left goes to the dead letters, and the next one is taken.
-            let Some((_, target)) = self
-                .dead_letter
-                .as_ref()
-                .filter(|(max_attempts, _)| job.attempts > *max_attempts)
-            else {
+            let Some(target) = job.dead_letter_target() else {
                 return Ok(jobs);
             };
+            let _moving = moving.lock().await;
             match job.move_to(target, &job.key().await).await {
                 Ok(()) => on_moved(job.name.clone()),
                 Err(error) => stuck = stuck.or(Some((job.name.clone(), error))),
             }
         }
+    }
+
+    /// Repeats a take under its id, without its wait. The answer has the jobs that an earlier copy
+    /// has leased, and after it no copy can lease any.
+    async fn close_take(
+        &self,
+        id: String,
+        range: &KeyRange,
+        on_moved: &impl Fn(String),
+    ) -> Result<Vec<Job>, Error> {
+        let bucket = &self.partition.bucket;
+        let take = WireTake {
+            range,
+            lease: Some(self.lease.into()),
+            wait: None,
+        };
+        let call = Call {
+            line: Line::Leases,
+            repeated_id: Some(id),
+            ..Call::take(&bucket.name, &self.partition.key, &take)?
+        };
+        let jobs = bucket
+            .client
+            .write(&call, |answer| answer.json(|body| self.parse(body)))
+            .await?;
+
+        if let Some(job) = jobs.first()
+            && let Some(target) = job.dead_letter_target()
+        {
+            job.move_to(target, &job.key().await).await?;
+            on_moved(job.name.clone());
+            return Ok(Vec::new());
+        }
+        Ok(jobs)
     }
 
     fn check(&self) -> Result<(), InvalidArgument> {
@@ -402,6 +473,12 @@ impl Job {
             }
             outcome => outcome,
         }
+    }
+
+    /// The dead letters, if the job was taken more often than it may run.
+    fn dead_letter_target(&self) -> Option<&Partition> {
+        let (max_attempts, target) = self.queue.dead_letter.as_ref()?;
+        (self.attempts > *max_attempts).then_some(target)
     }
 
     /// In this order, a crash doubles the job instead of losing it.

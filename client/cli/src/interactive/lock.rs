@@ -28,7 +28,7 @@ pub(crate) struct Lock {
     /// cost the lock
     #[arg(long, value_name = "TIME", value_parser = parse_positive, default_value = "30s")]
     lease: Duration,
-    /// Exit with 8 if the lock is still taken after this time, or 10s later with 7 if no node
+    /// Exit with 8 if the lock is still taken after this time, or 10s later with 6 or 7 if no node
     /// answers [default: wait until it is free]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     wait: Option<Duration>,

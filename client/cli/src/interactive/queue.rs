@@ -13,6 +13,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// Add a job to a queue
 ///
@@ -82,7 +83,8 @@ impl Stats {
 /// job is deleted, and otherwise tried again. So no job is lost, and one may run twice.
 ///
 /// A signal ends the worker after the command. The first SIGTERM lets the command finish, and other
-/// signals are passed on to it. The worker outlasts an outage of the cluster.
+/// signals are passed on to it. A job that is being taken at the first signal still runs, so it
+/// loses no attempt. The worker outlasts an outage of the cluster.
 #[derive(Debug, Args)]
 pub(crate) struct Work {
     /// The partition key of the queue
@@ -94,8 +96,8 @@ pub(crate) struct Work {
     /// After this time, a job that has failed is due again
     #[arg(long, value_name = "TIME", value_parser = parse_delay, default_value = "30s")]
     retry_after: Duration,
-    /// End when no job was due for this time, or 10s later with 7 if no node answers [default: keep
-    /// waiting]
+    /// End when no job was due for this time, or 10s later with 6 or 7 if no node answers [default:
+    /// keep waiting]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     wait: Option<Duration>,
     /// Move a job to --dead-letter after this many attempts
@@ -137,13 +139,17 @@ impl Work {
         };
 
         loop {
-            let mut jobs = tokio::select! {
+            let stop = Notify::new();
+            let take = queue.take_until(wait, 1, stop.notified(), report_move);
+            let job = tokio::select! {
                 biased;
-                code = supervisor.interrupted() => return Err(Failure::Command(code)),
-                jobs = queue.take_reporting(wait, 1, report_move) => jobs.map_err(Failure::write)?,
+                () = supervisor.interrupted_twice(|| stop.notify_one()) => None,
+                jobs = take => jobs.map_err(Failure::write)?.pop(),
             };
-            let Some(job) = jobs.pop().map(Job::keep) else {
-                return Ok(());
+            let Some(job) = job.map(Job::keep) else {
+                return supervisor
+                    .interruption()
+                    .map_or(Ok(()), |code| Err(Failure::Command(code)));
             };
 
             let name = job.name.clone();

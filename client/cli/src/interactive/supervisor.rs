@@ -81,13 +81,18 @@ impl Supervisor {
         }
     }
 
-    /// Returns once a signal has come, also an earlier one, with the exit code that stands for it.
-    pub(super) async fn interrupted(&mut self) -> u8 {
-        let signal = match self.received {
-            Some(signal) => signal,
-            None => self.next_signal().await,
-        };
-        code_of_signal(signal.as_raw())
+    /// The exit code that stands for the latest signal, if one has come.
+    pub(super) fn interruption(&self) -> Option<u8> {
+        self.received.map(|signal| code_of_signal(signal.as_raw()))
+    }
+
+    /// Calls `stop` once a signal has come, also an earlier one. Returns at the next signal.
+    pub(super) async fn interrupted_twice(&mut self, stop: impl FnOnce()) {
+        if self.received.is_none() && self.next_signal().await == Signal::TERM {
+            self.lets_finish = false;
+        }
+        stop();
+        self.next_signal().await;
     }
 
     /// Runs a program with its arguments, and returns its exit code once the processes that it has

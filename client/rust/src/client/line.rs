@@ -51,6 +51,7 @@ impl K2vClient {
                 (None, Line::Leases) => lines.leases.acquire().await.ok(),
             };
 
+            outage::copy_leaves()?;
             let chosen = client.endpoint_for(&call).await?;
             let answer = client
                 .attempt(chosen, &call, timeout, may_fail_over, failures)

@@ -39,17 +39,31 @@ impl K2vClient {
         let elapsed = || started.get().map_or(Duration::ZERO, Instant::elapsed);
         let mut throttle = Throttle::of_call(policy).at_most(call.patience);
         let time_left = || allowed.saturating_sub(elapsed());
-        let mut copy = call.with_id(&self.request_id());
-        let mut copies = Copies::default();
+
+        let is_repetition = call.repeated_id.is_some();
+        let mut id = call
+            .repeated_id
+            .clone()
+            .unwrap_or_else(|| self.request_id());
+        let mut copies = Copies {
+            was_any_sent: is_repetition,
+            may_be_applied: is_repetition,
+            ..Copies::default()
+        };
         outage::prolong(call.upload_time());
 
         loop {
             let timeout = per_copy.min(time_left());
+            let copy = call.with_id(&id);
+            outage::copy_waits(&id);
             let (chosen, answer) = self
                 .attempt_in_line(&copy, timeout, policy.attempts_max > 1, copies.count)
                 .await?;
             started.get_or_init(|| chosen.since);
-            let error = match answer.and_then(&parse) {
+
+            let answer = answer.and_then(&parse);
+            outage::copy_ended(answer.as_ref().err());
+            let error = match answer {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
@@ -69,7 +83,7 @@ impl K2vClient {
                     outage::blame(error);
                     tokio::time::sleep(pause).await;
                 }
-                Next::NewId => copy = call.with_id(&self.request_id()),
+                Next::NewId => id = self.request_id(),
                 Next::Fail => return Err(error),
                 Next::Unknown => return Err(Error::OutcomeUnknown(Box::new(error))),
             }
