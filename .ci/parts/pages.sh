@@ -33,6 +33,7 @@ first_command() {
         export XDG_CONFIG_HOME=$folder/config
         try_examples client/rust/README.md
         try_examples client/rust/README.md rust run_rust client/rust/README.md
+        try_examples docs/how-to/import-export.md
         try_examples docs/reference/k2v-api.md
         export TROUPE_METADATA_DIR=$folder/troupe-dev
         try_examples docs/reference/admin-api.md

@@ -25,6 +25,7 @@ mod people;
 mod profiles;
 mod real_data;
 mod recorded;
+mod records;
 mod scripts;
 mod terminal;
 mod transfer;

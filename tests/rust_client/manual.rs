@@ -95,6 +95,7 @@ fn the_two_examples_of_each_command_work_one_after_the_other() {
     script += r#"
         mkdir -p ~/.local/share/bash-completion/completions ~/.config/fish/completions
         for name in bob yan zoe; do k2v-cli put carts $name one; k2v-cli put --blind carts $name two; done
+        k2v-cli set people ann@example.org '{"email":"ann@example.org"}'
         marker=$(k2v-cli poll-range carts -a -j | sed -n 's/.*"seen_marker": "\(.*\)",/\1/p')
     "#;
     for command in IN_TURN.split(',') {

@@ -482,6 +482,7 @@ fn an_export_that_another_program_has_saved_is_read_or_named() {
         (utf_16(&[0xfeff]), "the standard input is UTF-16"),
         (utf_16(&[]), "iconv -f UTF-16"),
         (b"\x1f\x8b\x08\0\0\0\0\0".to_vec(), "gunzip"),
+        (b"PK\x03\x04\x14\0".to_vec(), "save its sheet as CSV"),
     ] {
         let ran = program.run_with_input(&["import", "--skip-errors"], &bytes);
         assert!(ran.code == 1 && ran.err.contains(words), "{ran:?}");

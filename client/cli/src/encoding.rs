@@ -23,6 +23,9 @@ pub(crate) fn foreign(start: &[u8]) -> Option<&'static str> {
         [0x28, 0xb5, 0x2f, 0xfd, ..] => {
             Some("compressed: `unzstd OLD -o NEW` makes a file that can be read")
         }
+        [b'P', b'K', 3, 4, ..] => {
+            Some("a ZIP archive, such as a workbook: unpack it, or save its sheet as CSV")
+        }
         _ => None,
     }
 }

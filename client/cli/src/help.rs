@@ -175,14 +175,14 @@ const EXAMPLES: [(&str, [&str; 2]); 41] = [
         "export",
         [
             "k2v-cli export --file bucket.jsonl",
-            "k2v-cli export carts photos | gzip > some.jsonl.gz",
+            "k2v-cli export people --format csv > people.csv",
         ],
     ),
     (
         "import",
         [
             "k2v-cli import bucket.jsonl",
-            "gunzip -c some.jsonl.gz | k2v-cli import --existing missing",
+            "k2v-cli import people.csv --pk people --sk-field email",
         ],
     ),
     (

@@ -15,6 +15,7 @@ mod interactive;
 mod manual;
 mod mistyped_options;
 mod output;
+mod records;
 mod scripting;
 mod session;
 mod terminal;

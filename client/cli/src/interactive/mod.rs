@@ -18,7 +18,6 @@ pub(crate) mod rm;
 pub(crate) mod watch;
 pub(crate) mod write;
 
-mod export_file;
 #[cfg(unix)]
 mod supervisor;
 mod value_source;

@@ -1,6 +1,6 @@
 //! The standard output, and its formats.
 
-use super::text::{printable_json, wrap};
+use super::text::{printable, printable_json, wrap};
 use crate::failure::Failure;
 use clap::ValueEnum;
 use serde::Serialize;
@@ -128,8 +128,32 @@ impl Out {
         self.json_line(value)
     }
 
+    /// A writer of stored text. At a terminal it escapes control characters except line feeds, so
+    /// each write must hold whole characters.
+    pub(crate) fn untrusted(&mut self) -> impl Write {
+        Untrusted(self)
+    }
+
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         self.writer.flush().map_err(Failure::output)
+    }
+}
+
+struct Untrusted<'a>(&'a mut Out);
+
+impl Write for Untrusted<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.0.is_terminal {
+            return self.0.writer.write(bytes);
+        }
+        let text = String::from_utf8_lossy(bytes);
+        let lines: Vec<_> = text.split('\n').map(printable).collect();
+        self.0.writer.write_all(lines.join("\n").as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.writer.flush()
     }
 }
 

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! NAME.partial.run   the source, run id and start time; locked while an export runs
-//! NAME.partial       the lines so far
-//! NAME               renamed from NAME.partial at the end; NAME.partial.run is removed after that
+//! NAME.partial       the lines so far, in the lossless form, which has the keys to resume from
+//! NAME.partial.out   with --format, the records that are made of these lines at the end
+//! NAME               renamed from the last of these; the others are removed after that
 //! ```
 
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -12,8 +13,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::conversion::Conversion;
 use crate::failure::Failure;
 use crate::output::{Line, count};
+use crate::terminal::Terminal;
 
 /// The source and selection of an export. An export can resume another one only if they are equal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,7 +132,11 @@ impl ExportFile {
 
     /// Renames the saved file to its final name. An export without items, as of a mistyped
     /// partition, replaces no content.
-    pub(super) fn complete(self) -> Result<(), Failure> {
+    pub(super) fn complete(
+        self,
+        conversion: Option<Conversion<'_>>,
+        terminal: Terminal,
+    ) -> Result<(), Failure> {
         let has_content = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() > 0);
         if !has_content(&self.partial) && has_content(&self.path) {
             // Neither holds anything.
@@ -139,12 +146,45 @@ impl ExportFile {
                 "no item was found, so {path} is kept: check the keys, or remove the file"
             )));
         }
+
+        let mut finished = self.partial.clone();
+        if let Some(conversion) = conversion {
+            finished.add_extension("out");
+            self.convert(conversion, &finished, terminal)
+                .inspect_err(|_| _ = remove(&finished))?;
+        }
+
         let rename = || -> io::Result<()> {
-            fs::rename(&self.partial, &self.path)?;
+            fs::rename(&finished, &self.path)?;
             sync_directory_of(&self.path)?;
+            remove(&self.partial)?;
             remove(&self.run_path)
         };
         rename().map_err(Failure::io(format!("write {}", self.path.display())))
+    }
+
+    /// Writes the saved lines to `path` as records, durably.
+    fn convert(
+        &self,
+        mut conversion: Conversion<'_>,
+        path: &Path,
+        terminal: Terminal,
+    ) -> Result<(), Failure> {
+        let reading = || Failure::io(format!("read {}", self.partial.display()));
+        let writing = || Failure::io(format!("write {}", path.display()));
+        let lines = BufReader::new(File::open(&self.partial).map_err(reading())?);
+        let mut out = BufWriter::new(File::create(path).map_err(writing())?);
+
+        for line in serde_json::Deserializer::from_reader(lines).into_iter::<Line>() {
+            let line = line.map_err(|error| reading()(error.into()))?;
+            conversion.write(&line, &mut out).inspect_err(|_| {
+                terminal.remark("The items that were read are kept. --restart reads them again.");
+            })?;
+        }
+        conversion.finish(&mut out, terminal)?;
+        out.flush()
+            .and_then(|()| out.get_ref().sync_all())
+            .map_err(writing())
     }
 }
 

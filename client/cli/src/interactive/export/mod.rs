@@ -1,6 +1,10 @@
-//! `export`: a bucket as JSON lines.
+//! `export`: a bucket in the lossless form, or as ordinary records.
 
-use super::export_file::{ExportFile, ExportSource};
+mod conversion;
+mod file;
+
+use self::conversion::{Conversion, RecordOptions};
+use self::file::{ExportFile, ExportSource};
 use crate::failure::Failure;
 use crate::output::{Line, count, key};
 use crate::session::Session;
@@ -11,10 +15,14 @@ use indicatif::ProgressBar;
 use k2v_client::{Bucket, KeyRange};
 use std::path::{Path, PathBuf};
 
-/// Export a bucket, or some of its partitions, as JSON lines
+/// Export a bucket, or some partitions, as JSON or CSV
 ///
-/// Each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]}, in the order of the keys, with all
-/// concurrent values.
+/// By default the form is lossless. Each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]},
+/// in the order of the keys, with all concurrent values.
+///
+/// --format writes records for jq and spreadsheets instead: only the values, without times of
+/// expiry. An item that is not one JSON object is an error. CSV has a column for every field, with
+/// nothing for null and JSON for nested values.
 ///
 /// With --file NAME, the export is written to NAME.partial and renamed when it is complete.
 /// NAME.partial.run records its source. An interrupted export resumes when the same command is run
@@ -37,6 +45,8 @@ pub(crate) struct Export {
     /// Discard an interrupted export and start over
     #[arg(long, requires = "file")]
     restart: bool,
+    #[command(flatten)]
+    records: RecordOptions,
 }
 
 /// Where the lines go.
@@ -53,17 +63,23 @@ impl Export {
             true => ProgressBar::hidden(),
             false => self.bar(session, &bucket).await?,
         };
+
+        let out = &mut session.out;
+        let mut conversion = Conversion::new(&self.records);
+        let mut sink = |line: &Line| match &mut conversion {
+            Some(conversion) => conversion.write(line, &mut out.untrusted()),
+            None => out.json_line(line),
+        };
         let exported = self
-            .export(
-                session.terminal,
-                &bucket,
-                &mut |line| session.out.json_line(line),
-                None,
-                &bar,
-            )
+            .export(session.terminal, &bucket, &mut sink, None, &bar)
             .await;
         bar.finish_and_clear();
-        exported.map(|_| ())
+        exported?;
+
+        match conversion {
+            Some(conversion) => conversion.finish(&mut out.untrusted(), session.terminal),
+            None => Ok(()),
+        }
     }
 
     async fn export_to_file(
@@ -87,14 +103,16 @@ impl Export {
         let bar = self.bar(session, bucket).await?;
         bar.inc(file.lines_before);
         let last = file.last.take();
+        let conversion = Conversion::new(&self.records);
+        let mut sink = |line: &Line| {
+            // An item that is no record is not kept, so the export can resume once it is corrected.
+            if let Some(conversion) = &conversion {
+                conversion.record(line)?;
+            }
+            file.line(line)
+        };
         let exported = self
-            .export(
-                session.terminal,
-                bucket,
-                &mut |line| file.line(line),
-                last,
-                &bar,
-            )
+            .export(session.terminal, bucket, &mut sink, last, &bar)
             .await;
         bar.finish_and_clear();
 
@@ -103,7 +121,7 @@ impl Export {
         match exported {
             Ok(exported) => {
                 let total = count(file.lines_before + exported, "item");
-                file.complete()?;
+                file.complete(conversion, session.terminal)?;
                 session.terminal.remark(&format!("{total} exported"));
                 Ok(())
             }

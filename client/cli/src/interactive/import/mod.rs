@@ -1,8 +1,14 @@
-//! `import`: JSON lines into a bucket.
+//! `import`: an export, or ordinary records, into a bucket.
 
-use crate::encoding::{foreign, without_mark};
+mod seen_keys;
+mod source;
+
+use self::seen_keys::SeenKeys;
+use self::source::{RecordOptions, Source, expect_export};
+use crate::encoding::foreign;
 use crate::failure::{Exit, Failure};
 use crate::output::{Format, Line, count, short_key};
+use crate::records::{Input, Place, ReadError};
 use crate::session::Session;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
@@ -12,15 +18,21 @@ use k2v_copy::{Change, OnRefusal, Refusal, ValueSet, WriteFailure, Writer, read_
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::io::{self, IsTerminal, Read};
 
-/// Import JSON lines, as `export` writes them
+/// Import an export, or records from CSV or JSON
 ///
-/// Each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]}. Existing items are compared first
-/// and skipped if they are equal. So an import is idempotent, and an interrupted one resumes when
-/// it is run again. A key that occurs in several lines is imported once for each, in their order.
+/// In an export, each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]}. A key that occurs in
+/// several lines is imported once for each, in their order.
 ///
-/// Only acknowledged writes are counted as written. A line that is not an item, or that the server
+/// With --sk-field, the file holds records: CSV, JSON lines or a JSON array. Each is stored as a
+/// JSON object. A CSV's first row names the fields, between commas, semicolons or tabs, and every
+/// cell stays text. A record that repeats a key is invalid, unless --existing is merge.
+///
+/// Existing items are compared first and skipped if they are equal. So an import is idempotent, and
+/// an interrupted one resumes when it is run again.
+///
+/// Only acknowledged writes are counted as written. A line that is invalid, or that the server
 /// refuses, is reported and ends the import, or is skipped with --skip-errors; the exit code is 1
 /// in both cases. With `-o json` or `jsonl`, the output is a line {"skipped":LINE,…} for each such
 /// line and one with the counts.
@@ -39,16 +51,19 @@ pub(crate) struct Import {
     /// Only report what would be written
     #[arg(short = 'n', long)]
     dry_run: bool,
+    #[command(flatten)]
+    records: RecordOptions,
 }
-
-/// The longest line that is read into memory: longer than the largest item that a server allows.
-const LINE_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// How many line numbers a message lists.
 const LINES_LISTED_MAX: usize = 20;
 
 /// The hint for a line that is invalid or refused.
 const SKIP: &str = "`import --skip-errors` skips such lines and continues.";
+
+/// The hint for a repeated key.
+const REPEATED: &str = "Choose fields that differ in each record. Or add --skip-errors to keep the first \
+    record of each key, or --existing merge to keep all as concurrent values.";
 
 /// An import in progress.
 struct Run<'a> {
@@ -57,6 +72,8 @@ struct Run<'a> {
     bucket: Bucket,
     bar: ProgressBar,
     writer: Writer,
+    /// `None` if keys may repeat.
+    seen: Option<SeenKeys>,
     group: Group,
     tally: Tally,
     /// The numbers of the skipped lines.
@@ -80,7 +97,13 @@ impl Import {
                 .terminal
                 .remark("reading items from the terminal, a line each; Ctrl-D ends them");
         }
-        let (mut input, length) = open(&self.file)?;
+        let (file, length) = open(&self.file)?;
+        let bar = session.terminal.byte_bar(length);
+        let source = self.source(Box::new(bar.wrap_read(file)))?;
+
+        // A merge replaces nothing.
+        let needs_distinct_keys =
+            self.records.are_given() && self.existing != Some(Existing::Merge);
         let on_refusal = if self.skip_errors {
             OnRefusal::Continue
         } else {
@@ -89,70 +112,100 @@ impl Import {
 
         let mut run = Run {
             import: &self,
-            bar: session.terminal.byte_bar(length),
+            bar,
             session,
             writer: Writer::new(bucket.clone(), on_refusal),
             bucket,
+            seen: needs_distinct_keys.then(SeenKeys::new),
             group: Group::default(),
             tally: Tally::default(),
             skipped: Vec::new(),
         };
 
-        let done = run.read(&mut *input).await;
+        let done = run.read(source).await;
         run.bar.finish_and_clear();
         run.report(done)
+    }
+
+    fn source(&self, file: Box<dyn Read>) -> Result<Source<'_>, Failure> {
+        let input = Input::new(file).map_err(|error| self.unreadable(error.into()))?;
+        if let Some(foreign) = foreign(input.head()) {
+            return Err(Failure::other(format!("{} is {foreign}", self.name())));
+        }
+        if !self.records.are_given() {
+            expect_export(&input, &self.file)?;
+        }
+        Source::open(input, &self.records).map_err(|error| self.unreadable(error))
+    }
+
+    fn unreadable(&self, error: ReadError) -> Failure {
+        match error {
+            ReadError::Io(error) => Failure::io(format!("read {}", self.name()))(error),
+            error => Failure::other(error.to_string()),
+        }
+    }
+
+    fn hint_for_invalid(&self, place: Place) -> String {
+        let other_cause = match place.line {
+            1 if self.records.are_given() => {
+                " JSON must be one array of records, or have one record on each line."
+            }
+            1 => " A file of ordinary records needs --pk and --sk-field.",
+            _ => "",
+        };
+        format!("Correct the line. {SKIP}{other_cause}")
     }
 }
 
 impl Run<'_> {
-    async fn read(&mut self, input: &mut dyn BufRead) -> Result<(), Failure> {
-        let mut text = Vec::new();
-        let mut number = 0_u64;
+    async fn read(&mut self, mut source: Source<'_>) -> Result<(), Failure> {
         loop {
-            text.clear();
-            let read = Read::take(&mut *input, LINE_BYTES_MAX).read_until(b'\n', &mut text);
-            let length = read.map_err(Failure::io(format!("read {}", self.import.name())))?;
-            if length == 0 {
-                return self.apply().await;
-            }
-
-            number += 1;
-            if let Some(foreign) = foreign(&text).filter(|_| number == 1) {
-                return Err(Failure::other(format!(
-                    "{} is {foreign}",
-                    self.import.name()
-                )));
-            }
-            if length as u64 == LINE_BYTES_MAX {
-                self.apply().await?;
-                return Err(Failure::other(format!(
-                    "line {number} is longer than {LINE_BYTES_MAX} bytes"
-                )));
-            }
-
-            if !text.trim_ascii().is_empty() {
-                match parse(&text, number) {
-                    Ok(line) => self.take(Numbered { number, line }).await?,
-                    Err(failure) if self.import.skip_errors => {
-                        self.skip(number, &failure.to_string())?;
-                    }
-                    Err(failure) => {
-                        // Import the buffered lines first.
-                        self.apply().await?;
-                        return Err(failure);
-                    }
+            match source.read() {
+                Ok(Some((place, line))) => self.take(place, line).await?,
+                Ok(None) => return self.apply().await,
+                Err(ReadError::Invalid(place, why)) => {
+                    let hint = self.import.hint_for_invalid(place);
+                    self.reject(place, &why, &hint).await?;
+                }
+                Err(error) => {
+                    self.apply().await?;
+                    return Err(self.import.unreadable(error));
                 }
             }
-            self.bar.inc(length as u64);
         }
     }
 
-    async fn take(&mut self, item: Numbered) -> Result<(), Failure> {
+    /// Skips an invalid line, or ends the import after the lines before it.
+    async fn reject(&mut self, place: Place, why: &str, hint: &str) -> Result<(), Failure> {
+        let message = format!("{place} {why}");
+        if self.import.skip_errors {
+            return self.skip(place.line, &message);
+        }
+        self.apply().await?;
+        Err(Failure::other(message).with_hint(hint))
+    }
+
+    async fn take(&mut self, place: Place, line: Line) -> Result<(), Failure> {
+        let number = place.line;
+        if let Some(seen) = &mut self.seen {
+            let first = seen
+                .insert(&line.pk, &line.sk, number)
+                .map_err(Failure::io("keep the keys in a temporary file in TMPDIR"))?;
+            if let Some(first) = first {
+                let why = format!(
+                    "repeats the key {} / {} of line {first}",
+                    short_key(&line.pk),
+                    short_key(&line.sk)
+                );
+                return self.reject(place, &why, REPEATED).await;
+            }
+        }
+
         // A repeated key must be compared with the result of its earlier line.
-        if self.group.is_full() || self.group.holds(&item.line) {
+        if self.group.is_full() || self.group.holds(&line) {
             self.apply().await?;
         }
-        self.group.push(item);
+        self.group.push(Numbered { number, line });
         Ok(())
     }
 
@@ -305,27 +358,6 @@ impl Run<'_> {
     }
 }
 
-fn parse(text: &[u8], number: u64) -> Result<Line, Failure> {
-    // In concatenated files, any line may start with a byte order mark.
-    let line: Line = serde_json::from_slice(without_mark(text))
-        .map_err(|error| bad_line(format!("line {number} is not an exported item ({error})")))?;
-    if line.v.is_empty() {
-        return Err(bad_line(format!(
-            "line {number} has no value, not even null"
-        )));
-    }
-    if !line.expires.is_empty() && line.expires.len() != line.v.len() {
-        return Err(bad_line(format!(
-            "line {number} needs one entry in `expires` for each value"
-        )));
-    }
-    Ok(line)
-}
-
-fn bad_line(message: String) -> Failure {
-    Failure::other(message).with_hint(format!("Correct the line. {SKIP}"))
-}
-
 /// Describes a refused item and the reason, as part of a sentence.
 fn describe(
     Refusal {
@@ -359,16 +391,16 @@ impl From<WriteFailure> for Failure {
 }
 
 /// Opens the input, and returns its length if it is a file.
-pub(super) fn open(path: &str) -> Result<(Box<dyn BufRead>, Option<u64>), Failure> {
+fn open(path: &str) -> Result<(Box<dyn Read>, Option<u64>), Failure> {
     if path == "-" {
-        return Ok((Box::new(BufReader::new(io::stdin())), None));
+        return Ok((Box::new(io::stdin()), None));
     }
     let file = File::open(path).map_err(Failure::io(format!("open {path}")))?;
     let metadata = file
         .metadata()
         .map_err(Failure::io(format!("read the metadata of {path}")))?;
     let length = metadata.is_file().then_some(metadata.len());
-    Ok((Box::new(BufReader::new(file)), length))
+    Ok((Box::new(file), length))
 }
 
 /// How many items are compared at a time.

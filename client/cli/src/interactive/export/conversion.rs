@@ -1,0 +1,96 @@
+//! Turns exported items into ordinary records.
+
+use crate::failure::Failure;
+use crate::output::{Line, count, short_key};
+use crate::records::{Record, RecordFormat, RecordWriter, WriteError};
+use crate::terminal::Terminal;
+use clap::Args;
+use k2v_client::Value;
+use std::io::Write;
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Records")]
+pub(super) struct RecordOptions {
+    /// Write the values, which must be JSON objects, as records of this form
+    #[arg(long, value_enum, conflicts_with = "tombstones")]
+    format: Option<RecordFormat>,
+    /// Add the partition key to each record, as this field
+    #[arg(long, value_name = "FIELD", requires = "format")]
+    pk_field: Option<String>,
+    /// Add the sort key to each record, as this field
+    #[arg(long, value_name = "FIELD", requires = "format")]
+    sk_field: Option<String>,
+}
+
+pub(super) struct Conversion<'a> {
+    options: &'a RecordOptions,
+    writer: RecordWriter,
+    /// How many of the items have a time of expiry.
+    expiring: u64,
+}
+
+impl<'a> Conversion<'a> {
+    /// `None` for the lossless form.
+    pub(super) fn new(options: &'a RecordOptions) -> Option<Self> {
+        Some(Self {
+            options,
+            writer: RecordWriter::new(options.format?),
+            expiring: 0,
+        })
+    }
+
+    /// Fails if the item is no record.
+    pub(super) fn record(&self, line: &Line) -> Result<Record, Failure> {
+        let parsed = match line.v.as_slice() {
+            [Value::Data(data)] if str::from_utf8(data).is_ok() => Record::parse(data),
+            [Value::Data(_)] => Err("holds binary data".to_owned()),
+            [Value::Tombstone] => Err("is deleted".to_owned()),
+            several => Err(format!("holds {} concurrent values", several.len())),
+        };
+        let mut record = parsed.map_err(|why| unfit(line, &why))?;
+
+        for (field, key) in [
+            (&self.options.sk_field, &line.sk),
+            (&self.options.pk_field, &line.pk),
+        ] {
+            if let Some(field) = field {
+                record.add_key(field, key).map_err(|why| {
+                    unfit(line, &why).with_hint("Choose another name for the key's field.")
+                })?;
+            }
+        }
+        Ok(record)
+    }
+
+    pub(super) fn write(&mut self, line: &Line, out: &mut dyn Write) -> Result<(), Failure> {
+        let record = self.record(line)?;
+        self.expiring += u64::from(!line.expires.is_empty());
+        self.writer
+            .write(&record, out)
+            .map_err(|error| match error {
+                WriteError::Unfit(why) => unfit(line, &why),
+                WriteError::Io(error) => Failure::output(error),
+            })
+    }
+
+    pub(super) fn finish(self, out: &mut dyn Write, terminal: Terminal) -> Result<(), Failure> {
+        self.writer.finish(out).map_err(Failure::output)?;
+        if self.expiring > 0 {
+            terminal.remark(&format!(
+                "{} will expire: only an export without --format says when",
+                count(self.expiring, "item")
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn unfit(line: &Line, why: &str) -> Failure {
+    let message = format!(
+        "item {} / {} {why}",
+        short_key(&line.pk),
+        short_key(&line.sk)
+    );
+    Failure::other(message)
+        .with_hint("Without --format, `export` writes the lossless form, which holds any item.")
+}

@@ -1,0 +1,122 @@
+//! `import` and `export` of CSV, JSON lines and JSON arrays.
+
+use crate::program::Program;
+use std::fs;
+use troupe_harness::{Home, Ran};
+
+fn at_home(what: &str) -> (Program, Home) {
+    let home = Home::new();
+    (Program::shared(what).inside(home.path()), home)
+}
+
+#[track_caller]
+fn check(ran: &Ran, code: i32, phrases: &[&str]) {
+    assert_eq!(ran.code, code, "{ran:?}");
+    for phrase in phrases {
+        assert!(ran.err.contains(phrase), "{phrase}: {ran:?}");
+    }
+}
+
+#[test]
+fn a_spreadsheet_comes_back_the_same_in_every_form() {
+    let (program, home) = at_home("forms");
+    home.write(
+        "in",
+        "\u{feff}town;id;note\r\nKöln;007;\"a\nb\"\r\nOslo;007;\r\n",
+    );
+    let keys = "--pk-field town --sk-field id";
+    program.ok(&format!("import in {keys}"));
+    assert_eq!(
+        program.ok("get Köln 007").text(),
+        r#"{"town":"Köln","id":"007","note":"a\nb"}"#
+    );
+
+    for format in ["csv", "jsonl", "json"] {
+        let printed = program.ok(&format!("export --format {format}")).out;
+        program.ok(&format!("export --format {format} --file out {keys}"));
+        assert_eq!(fs::read(home.path().join("out")).unwrap(), printed);
+        check(
+            &program.run(&format!("import out {keys}")),
+            0,
+            &["0 written, 2 the same"],
+        );
+    }
+    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 2);
+}
+
+#[test]
+fn records_without_options_get_their_fields_and_a_command_that_works() {
+    let (program, home) = at_home("no-options");
+    let record = r#"{"id":"1","name":"Ann"}"#;
+    for content in ["id;name\n1;Ann", record, &format!("[\n{record}\n]")] {
+        home.write("people.txt", content);
+        let ran = program.run("import people.txt --skip-errors");
+        check(&ran, 2, &["id, name"]);
+
+        let command = ran.err.split('`').nth(1).unwrap();
+        program.ok(&command.replace("k2v-cli", "").replace("FIELD", "id"));
+        assert_eq!(program.ok("pop people 1").text(), record);
+    }
+}
+
+#[test]
+fn a_repeated_key_replaces_nothing_however_the_import_is_run() {
+    let (program, home) = at_home("repeated");
+    // The two records are in different requests.
+    let filler: String = (0..600).map(|number| format!("{number},\n")).collect();
+    home.write("in", &format!("id,n\nk,1\n{filler}k,2\nlast,\n"));
+    let import = |options| program.run(&format!("import in --pk p --sk-field id {options}"));
+
+    for (options, counts) in [
+        ("--dry-run", "601 would be written"),
+        ("", "601 written"),
+        ("--existing replace", "0 written, 601 the same"),
+        ("--skip-errors", "1 written, 601 the same"),
+    ] {
+        check(
+            &import(options),
+            1,
+            &["line 603 repeats the key p / k of line 2", counts],
+        );
+    }
+    assert_eq!(program.ok("get p k").json()["n"], "1");
+
+    check(&import("--existing merge"), 0, &["1 written"]);
+    check(&program.run("get p k"), 4, &["2 concurrent values"]);
+}
+
+#[test]
+fn invalid_records_end_the_import_or_are_skipped() {
+    let (program, home) = at_home("invalid");
+    home.write("in", "id,n\na,1\n,2\nc\nd,4\n");
+    let import = "import in --pk p --sk-field id";
+    check(&program.run(import), 1, &["line 3 has no key"]);
+    assert_eq!(program.ok("ls p -o raw").text(), "a\n");
+
+    let ran = program.run(&format!("{import} --skip-errors"));
+    check(&ran, 1, &["line 4 has 1 cell", "not imported: 3, 4"]);
+    assert_eq!(program.ok("ls p -o raw").text(), "a\nd\n");
+}
+
+#[test]
+fn an_item_that_is_no_record_ends_the_export_until_it_is_corrected() {
+    let (program, home) = at_home("unfit");
+    let file = home.write("out", "earlier");
+    program.ok(r#"set p a {"n":1} --ttl 1d"#);
+    let export = "export p --format csv --sk-field id --file out";
+
+    for (write, phrases) in [
+        ("set p b --base64 /w==", ["p / b holds binary", "lossless"]),
+        ("set p b 5", ["not a JSON object", "lossless"]),
+        (r#"set p b {"id":1}"#, ["is not its key", "another name"]),
+        ("put --blind p b {}", ["2 concurrent values", "lossless"]),
+    ] {
+        program.ok(write);
+        check(&program.run(export), 1, &phrases);
+        assert_eq!(fs::read_to_string(&file).unwrap(), "earlier");
+    }
+
+    program.ok(r#"set p b {"m":2}"#);
+    check(&program.run(export), 0, &["resuming", "1 item will expire"]);
+    assert_eq!(fs::read_to_string(&file).unwrap(), "id,n,m\na,1,\nb,,2\n");
+}
