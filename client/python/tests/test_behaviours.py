@@ -824,7 +824,8 @@ class Behaviours(ClusterTest):
 
 WORKER = """
 import asyncio, sys, troupe_k2v as k2v
-k2v._limits.STOP_GRACE = k2v._limits.POLL_REQUEST_MAX = 300
+k2v._limits.STOP_GRACE = 300
+k2v._limits.POLL_REQUEST_MAX = 300
 def work(job):
     print("attempt", job.attempts, flush=True)
     input()
@@ -970,6 +971,17 @@ class WaitingBehaviours(Behaviours):
         self.assertEqual(stopped("pass", lambda port: int(control(f"/writes/{port}"))), b"")
         queue.put("later", delay=0.2)
         self.assertEqual([job.attempts for job in queue.take(wait=60)], [1])
+
+    def test_sigterm_ends_a_worker_whose_take_cannot_be_closed(self) -> None:
+        port = (endpoint := control("/endpoint/freeze")).rpartition(":")[2]
+        program = WORKER.replace("STOP_GRACE = 300", "STOP_GRACE = 0.2")
+        command = [sys.executable, "-c", program, self.key, str(self.is_asyncio)]
+        with subprocess.Popen(command, stderr=subprocess.PIPE, env=os.environ | {"K2V_ENDPOINT": endpoint}) as worker:
+            while control(f"/writes/{port}") == "0":
+                time.sleep(0.05)
+            worker.terminate()
+            self.assertIn(b"may lose an attempt", worker.communicate(timeout=180)[1])
+        self.assertEqual(worker.returncode, -signal.SIGTERM)
 
     def test_sigterm_ends_the_loop_of_an_idle_worker_that_survives_it(self) -> None:
         program = f"{SURVIVED_SIGTERM}{WORKER}print('ended')"
