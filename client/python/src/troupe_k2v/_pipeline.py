@@ -114,12 +114,10 @@ class Pipeline:
         except OSError as error:
             reraise_if_from_handler(error)
             return error
-        finally:
-            # A turn before `_finish`, and so together with the lines of other pipelines: their next calls then meet.
-            self._deliver()
 
     def _finish(self, task: asyncio.Task[Outcome]) -> None:
         """However the task has ended, no call is left waiting."""
+        self._deliver()
         # Such as the exception of a signal handler.
         if not task.cancelled() and (error := task.exception()):
             for entry in self._unanswered.values():
