@@ -31,7 +31,7 @@ pub enum Command {
     /// Deletes a bucket with its aliases and permissions. The caller has checked that it is empty.
     DeleteBucket {
         id: BucketId,
-        /// The stamp of the close that preceded the caller's check. If the bucket was reopened
+        /// The timestamp of the close that preceded the caller's check. If the bucket was reopened
         /// since, it is not deleted.
         closed: Option<Timestamp>,
     },
@@ -52,7 +52,8 @@ pub enum Command {
     /// Reopens a closed bucket for writes.
     ReopenBucket {
         id: BucketId,
-        /// The stamp of the close to undo. If the bucket was closed again since, it stays closed.
+        /// The timestamp of the close to undo. If the bucket was closed again since, it stays
+        /// closed.
         closed: Timestamp,
     },
     /// Creates a bucket and a key, and grants the key all permissions on the bucket. Each of the

@@ -11,6 +11,7 @@ use super::decree::{Acceptor, Decree, DecreeMessage};
 use super::durable::{Change, DurableState};
 use super::event::{Effect, Event};
 use super::exchange::{BUCKETS, ExchangeSchedule, in_messages};
+use super::hybrid_clock::HybridClock;
 use super::message::{BucketsAsOf, ControlMessage, Envelope};
 use super::newcomers::Absences;
 use super::own_rows::{OwnRows, OwnUpdate};
@@ -18,7 +19,6 @@ use super::peers::{KnownPeers, layout_wanted};
 use super::proposals::Proposals;
 use super::rows::{Row, RowError};
 use super::snapshot::{ControlSnapshot, Trusted};
-use super::stamps::HybridClock;
 use super::state::ControlState;
 use super::status::StatusTracker;
 use super::upgrade::Upgrade;
@@ -536,10 +536,10 @@ impl ControlCore {
             return;
         }
 
-        // The acceptor stays silent if it may not vote, or if the decree's stamps are too far
+        // The acceptor stays silent if it may not vote, or if the decree's timestamps are too far
         // ahead.
         let is_ahead = matches!(&request, DecreeMessage::Accept { decree, .. }
-            if self.clock.is_stamped_ahead(self.durable.state(), from, decree));
+            if self.clock.is_timestamped_ahead(self.durable.state(), from, decree));
         if is_ahead || !self.status.may_promise(&self.durable, &self.peers, number) {
             return;
         }
@@ -569,7 +569,7 @@ impl ControlCore {
         // A node that is wiped before the first layout counts as a new node.
         if self.durable.decided() > 0 {
             self.own_rows
-                .stamp_incarnation(&self.durable, &mut self.clock, &mut change.delta);
+                .timestamp_incarnation(&self.durable, &mut self.clock, &mut change.delta);
         }
         self.persist(change, then);
     }

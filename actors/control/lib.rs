@@ -29,6 +29,7 @@ mod durable;
 mod entities;
 mod event;
 mod exchange;
+mod hybrid_clock;
 pub mod layout;
 mod limits;
 mod merge;
@@ -43,7 +44,6 @@ mod revocation;
 mod rows;
 mod signature;
 mod snapshot;
-mod stamps;
 mod state;
 mod status;
 #[cfg(test)]

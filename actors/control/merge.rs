@@ -11,17 +11,17 @@ pub trait Merge {
     fn merge_with(&mut self, other: &Self);
 }
 
-/// When and where a register was last set. The newer stamp wins, and the node id breaks ties.
+/// When and where a register was last set. The newer timestamp wins, and the node id breaks ties.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Timestamp {
-    /// Wall clock of the node that set it, moved past every stamp that it had seen.
+    /// Wall clock of the node that set it, moved past every timestamp that it had seen.
     pub time_ms: u64,
     /// The node that set it.
     pub node: NodeId,
 }
 
 impl Timestamp {
-    /// A stamp below all others. No node has this id and no clock this time.
+    /// A timestamp below all others. No node has this id and no clock this time.
     pub const ZERO: Timestamp = Timestamp {
         time_ms: 0,
         node: NodeId([0; 32]),
@@ -38,20 +38,20 @@ impl Timestamp {
 /// A last-writer-wins register.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Latest<T> {
-    stamp: Timestamp,
+    timestamp: Timestamp,
     value: T,
 }
 
 impl<T: Clone + Ord> Latest<T> {
-    /// `value`, set at `stamp`.
-    pub fn new(stamp: Timestamp, value: T) -> Latest<T> {
-        Latest { stamp, value }
+    /// `value`, set at `timestamp`.
+    pub fn new(timestamp: Timestamp, value: T) -> Latest<T> {
+        Latest { timestamp, value }
     }
 
     /// A default value that is older than every value that is set.
     pub fn unset(value: T) -> Latest<T> {
         Latest {
-            stamp: Timestamp::ZERO,
+            timestamp: Timestamp::ZERO,
             value,
         }
     }
@@ -62,37 +62,37 @@ impl<T: Clone + Ord> Latest<T> {
     }
 
     /// When it was set.
-    pub fn stamp(&self) -> Timestamp {
-        self.stamp
+    pub fn timestamp(&self) -> Timestamp {
+        self.timestamp
     }
 
-    /// A register that overwrites `before` with `value`. Its stamp is above that of `before`, even
-    /// if `stamp` is not. An unchanged value is stamped again, because another node may have set a
-    /// different one meanwhile.
-    pub fn after(before: Option<&Latest<T>>, stamp: Timestamp, value: T) -> Latest<T> {
-        // This never saturates: no stamp near the end of 64 bits is created or accepted
-        // (`stamps.rs`).
-        let above_ms = before.map_or(0, |before| before.stamp.time_ms.saturating_add(1));
+    /// A register that overwrites `before` with `value`. Its timestamp is above that of `before`,
+    /// even if `timestamp` is not. An unchanged value is timestamped again, because another node
+    /// may have set a different one meanwhile.
+    pub fn after(before: Option<&Latest<T>>, timestamp: Timestamp, value: T) -> Latest<T> {
+        // This never saturates: no timestamp near the end of 64 bits is created or accepted
+        // (`hybrid_clock.rs`).
+        let above_ms = before.map_or(0, |before| before.timestamp.time_ms.saturating_add(1));
         Latest {
-            stamp: Timestamp {
-                time_ms: stamp.time_ms.max(above_ms),
-                ..stamp
+            timestamp: Timestamp {
+                time_ms: timestamp.time_ms.max(above_ms),
+                ..timestamp
             },
             value,
         }
     }
 
-    /// Sets `value` at `stamp`.
-    pub fn set(&mut self, stamp: Timestamp, value: T) {
-        *self = Latest::after(Some(self), stamp, value);
+    /// Sets `value` at `timestamp`.
+    pub fn set(&mut self, timestamp: Timestamp, value: T) {
+        *self = Latest::after(Some(self), timestamp, value);
     }
 }
 
 impl<T: Clone + Ord> Merge for Latest<T> {
     fn merge_with(&mut self, other: &Latest<T>) {
-        // A stamp is minted once. Comparing the values too keeps merging commutative after a backup
-        // was restored.
-        if (other.stamp, &other.value) > (self.stamp, &self.value) {
+        // A timestamp is minted once. Comparing the values too keeps merging commutative after a
+        // backup was restored.
+        if (other.timestamp, &other.value) > (self.timestamp, &self.value) {
             *self = other.clone();
         }
     }

@@ -68,11 +68,11 @@ impl NewCluster {
             .filter(|other| *other != old)
             .collect();
 
-        let stamp = Timestamp {
+        let timestamp = Timestamp {
             time_ms: now.estimate.0,
             node,
         };
-        let layout = alone(node, role, current.number + 1, stamp)?;
+        let layout = alone(node, role, current.number + 1, timestamp)?;
         let position = DecreePosition {
             cluster: Some(ClusterId(layout.id().0)),
             decided: position.decided + 1,
@@ -90,7 +90,7 @@ impl NewCluster {
             skipped: Default::default(),
             ..state
         };
-        let up_to_ms = revocation_time(stamp.time_ms, now.current().is_ok());
+        let up_to_ms = revocation_time(timestamp.time_ms, now.current().is_ok());
         after.merge_with(&after.revoking(None, up_to_ms));
 
         // An empty value drops a row.
@@ -126,13 +126,13 @@ fn alone(
     node: NodeId,
     role: NodeRole,
     number: u64,
-    stamp: Timestamp,
+    timestamp: Timestamp,
 ) -> Result<LayoutVersion, AssignmentError> {
     let mut version = LayoutVersion::empty().next(
         [(&node, &StagedRole::Assign(role))],
         LayoutParameters::replicated(1),
     )?;
     version.number = number;
-    version.parent = LayoutId(Sha256::digest(stamp.encode()).into());
+    version.parent = LayoutId(Sha256::digest(timestamp.encode()).into());
     Ok(version)
 }

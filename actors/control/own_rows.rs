@@ -4,8 +4,8 @@
 use super::clock_corrections::revocation_time;
 use super::durable::DurableState;
 use super::entities::{ClusterSecret, Secrets};
+use super::hybrid_clock::HybridClock;
 use super::merge::{Latest, Merge};
-use super::stamps::HybridClock;
 use super::state::ControlState;
 use crate::layout::{Incarnation, Layout, LayoutsInUse, ShardSet, Tracker};
 use std::collections::BTreeMap;
@@ -70,7 +70,7 @@ impl OwnRows {
         match update {
             OwnUpdate::Secret => {
                 let secret = ClusterSecret {
-                    drawn: clock.next_stamp(state),
+                    drawn: clock.next_timestamp(state),
                     token_key: self.token_key,
                 };
                 if state.secrets.oldest().is_none() {
@@ -106,29 +106,29 @@ impl OwnRows {
             .is_none_or(|current| *current.get() != self.incarnation);
         let is_needed = !delta.trackers.is_empty() || durable.layout().has_role(node);
         if is_new && has_joined && is_needed {
-            self.stamp_incarnation(durable, clock, &mut delta);
+            self.timestamp_incarnation(durable, clock, &mut delta);
         }
         delta
     }
 
-    /// Adds this node's incarnation row to `delta`, with a new stamp.
-    pub(super) fn stamp_incarnation(
+    /// Adds this node's incarnation row to `delta`, with a new timestamp.
+    pub(super) fn timestamp_incarnation(
         &self,
         durable: &DurableState,
         clock: &mut HybridClock,
         delta: &mut ControlState,
     ) {
         let current = durable.state().incarnations.get(&durable.node());
-        let stamp = clock.next_stamp(durable.state());
+        let timestamp = clock.next_timestamp(durable.state());
         let is_new_store = current.is_some_and(|current| *current.get() != self.incarnation);
         if is_new_store && durable.layout().holds_any_alone(durable.node()) {
             // The users' revocations in these shards are gone.
-            let up_to_ms = revocation_time(stamp.time_ms, clock.is_time_known());
+            let up_to_ms = revocation_time(timestamp.time_ms, clock.is_time_known());
             delta.merge_with(&durable.state().revoking(None, up_to_ms));
         }
         delta.incarnations.insert(
             durable.node(),
-            Latest::after(current, stamp, self.incarnation),
+            Latest::after(current, timestamp, self.incarnation),
         );
     }
 }

@@ -6,10 +6,10 @@ use super::decree::{Decree, DecreeMessage, Proposer, ProposerPhase};
 use super::durable::DurableState;
 use super::entities::ClusterFormat;
 use super::event::RequestId;
+use super::hybrid_clock::HybridClock;
 use super::message::ControlMessage;
 use super::peers::KnownPeers;
 use super::signature::LayoutSignature;
-use super::stamps::HybridClock;
 use super::state::ControlState;
 use super::work::{Action, Job};
 use crate::layout::LayoutParameters;
@@ -415,10 +415,10 @@ impl Proposals {
 
         match &pending.command {
             Command::StageLayout { .. } | Command::RevertLayout => {
-                let stamp = clock.next_stamp(durable.state());
+                let timestamp = clock.next_timestamp(durable.state());
                 match change::delta_of(
                     durable.state(),
-                    stamp,
+                    timestamp,
                     &self.first_parameters,
                     pending.command,
                 ) {
@@ -531,7 +531,7 @@ impl Proposals {
         let state = durable.state();
         let mut delta = change::delta_of(
             state,
-            clock.next_stamp(state),
+            clock.next_timestamp(state),
             &self.first_parameters,
             command.clone(),
         )?;

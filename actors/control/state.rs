@@ -224,59 +224,59 @@ impl ControlState {
         }
     }
 
-    /// The newest time in any stamp.
+    /// The newest time in any timestamp.
     pub fn newest_ms(&self) -> u64 {
         let created_ms = self
             .buckets
             .values()
             .filter_map(Lifetime::live)
             .map(|bucket| bucket.created_ms);
-        self.stamps()
-            .map(|stamp| stamp.time_ms)
+        self.timestamps()
+            .map(|timestamp| timestamp.time_ms)
             .chain(created_ms)
             .max()
             .unwrap_or(0)
     }
 
-    /// The stamps of all registers.
-    pub(super) fn stamps(&self) -> impl Iterator<Item = Timestamp> {
+    /// The timestamps of all registers.
+    pub(super) fn timestamps(&self) -> impl Iterator<Item = Timestamp> {
         let secret = self.secrets.iter().map(|secret| secret.drawn);
         let buckets = self.buckets.values().filter_map(Lifetime::live);
-        let buckets = buckets.map(|bucket| bucket.cors_rules.stamp());
-        let global = self.global_aliases.values().map(Latest::stamp);
-        let local = self.local_aliases.values().map(Latest::stamp);
+        let buckets = buckets.map(|bucket| bucket.cors_rules.timestamp());
+        let global = self.global_aliases.values().map(Latest::timestamp);
+        let local = self.local_aliases.values().map(Latest::timestamp);
         let keys = self
             .keys
             .values()
             .filter_map(Lifetime::live)
             .flat_map(|key| {
                 [
-                    key.secret.stamp(),
-                    key.name.stamp(),
-                    key.expires_ms.stamp(),
-                    key.may_create_buckets.stamp(),
+                    key.secret.timestamp(),
+                    key.name.timestamp(),
+                    key.expires_ms.timestamp(),
+                    key.may_create_buckets.timestamp(),
                 ]
             });
         let permissions = self
             .permissions
             .values()
-            .flat_map(|p| [p.read.stamp(), p.write.stamp(), p.owner.stamp()]);
+            .flat_map(|p| [p.read.timestamp(), p.write.timestamp(), p.owner.timestamp()]);
         let tokens = self
             .admin_tokens
             .values()
             .filter_map(Lifetime::live)
             .flat_map(|token| {
                 [
-                    token.name.stamp(),
-                    token.expires_ms.stamp(),
-                    token.scope.stamp(),
+                    token.name.timestamp(),
+                    token.expires_ms.timestamp(),
+                    token.scope.timestamp(),
                 ]
             });
-        let roles = self.staged_roles.values().map(Latest::stamp);
-        let parameters = self.staged_parameters.iter().map(Latest::stamp);
-        let incarnations = self.incarnations.values().map(Latest::stamp);
-        let closing = self.closing.values().map(Latest::stamp);
-        let quotas = self.quotas.values().map(Latest::stamp);
+        let roles = self.staged_roles.values().map(Latest::timestamp);
+        let parameters = self.staged_parameters.iter().map(Latest::timestamp);
+        let incarnations = self.incarnations.values().map(Latest::timestamp);
+        let closing = self.closing.values().map(Latest::timestamp);
+        let quotas = self.quotas.values().map(Latest::timestamp);
 
         secret
             .chain(buckets)
@@ -289,9 +289,9 @@ impl ControlState {
             .chain(parameters)
             .chain(incarnations)
             .chain(closing)
-            .chain(self.key_limits.values().map(Latest::stamp))
+            .chain(self.key_limits.values().map(Latest::timestamp))
             .chain(quotas)
-            .chain(self.withdrawn.iter().map(Latest::stamp))
-            .chain(self.backup_nodes.iter().map(Latest::stamp))
+            .chain(self.withdrawn.iter().map(Latest::timestamp))
+            .chain(self.backup_nodes.iter().map(Latest::timestamp))
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! A lost disk, or an older copy of it, looks like one on which nothing was promised. So each
 //! promise leaves a trace with the peers: the node's incarnation row, which only the node itself
-//! writes, gets a new stamp in the same transaction and is broadcast before the reply. A node that
-//! receives a newer stamp than it holds has lost its promises.
+//! writes, gets a new timestamp in the same transaction and is broadcast before the reply. A node
+//! that receives a newer timestamp than it holds has lost its promises.
 
 use super::decree::{Acceptor, AcceptorRecovery, Decree, DecreeMessage};
 use super::durable::DurableState;

@@ -11,14 +11,14 @@ pub const CUT_OFF_AFTER_MS: u64 = 60_000;
 /// only cut off has stopped serving by then.
 pub const NEWCOMER_ABSENT_MS: u64 = CUT_OFF_AFTER_MS + 2000;
 
-/// How far a peer's stamp may pull this node's clock ahead of the cluster time, in milliseconds. A
-/// register with a later stamp is still accepted, and is overwritten with a stamp just above its
-/// own.
+/// How far a peer's timestamp may pull this node's clock ahead of the cluster time, in
+/// milliseconds. A register with a later timestamp is still accepted, and is overwritten with a
+/// timestamp just above its own.
 pub const CLOCK_PULL_MAX_MS: u64 = 60_000;
 
 /// How far a peer's wall clock may be off before the log and `status` report it, in milliseconds. A
-/// node whose own clock is further than this from the cluster time stamps and serves by the cluster
-/// time.
+/// node whose own clock is further than this from the cluster time dates changes and serves by the
+/// cluster time.
 pub const CLOCK_OFF_MS: u64 = 60_000;
 
 /// Causality token keys that a cluster keeps: one per node that started before it met the others.
@@ -108,17 +108,17 @@ pub const DECREE_FINISHED_AFTER_MS: u64 = 2000;
 pub const DECREE_STAGGER_MS: u64 = 1000;
 
 /// The latest wall clock time, in milliseconds since 1970: the year 6429. A later reading is
-/// clamped, so that stamps, dots and boot numbers can always be incremented.
+/// clamped, so that timestamps, dots and boot numbers can always be incremented.
 pub const WALL_MS_MAX: u64 = 1 << 47;
 
-/// How far a proposal may be stamped ahead of the cluster time and of all earlier stamps, in
-/// milliseconds: more than a correct node's stamps ever are. Beyond it voters do not answer, and
-/// the command ends with 503.
-pub const STAMP_AHEAD_MS_MAX: u64 = 300_000;
+/// How far a proposal may be timestamped ahead of the cluster time and of all earlier timestamps,
+/// in milliseconds: more than a correct node's timestamps ever are. Beyond it voters do not answer,
+/// and the command ends with 503.
+pub const TIMESTAMP_AHEAD_MS_MAX: u64 = 300_000;
 
-/// How far any stamp may be ahead of the cluster time, in milliseconds: further than any clock.
+/// How far any timestamp may be ahead of the cluster time, in milliseconds: further than any clock.
 /// Beyond it the message is dropped.
-pub const STAMP_CEILING_MS: u64 = 2 * WALL_MS_MAX;
+pub const TIMESTAMP_CEILING_MS: u64 = 2 * WALL_MS_MAX;
 
 /// Peers without a role that are sent the layout in one tick. The others ask again a second later.
 pub const LAYOUT_ANSWERS_PER_TICK_MAX: usize = 16;

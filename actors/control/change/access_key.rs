@@ -8,7 +8,7 @@ use troupe_base::ids::{BucketId, PartitionKey};
 
 pub(super) fn create(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: KeyId,
     secret: SecretKey,
     name: FreeText,
@@ -19,11 +19,11 @@ pub(super) fn create(
         return Err(ControlError::KeyIdTaken(id.into()));
     }
     let key = KeyState {
-        secret: Latest::new(stamp, secret),
-        created_ms: stamp.time_ms,
-        name: Latest::new(stamp, name),
-        expires_ms: Latest::new(stamp, expires_ms),
-        may_create_buckets: Latest::new(stamp, may_create_buckets),
+        secret: Latest::new(timestamp, secret),
+        created_ms: timestamp.time_ms,
+        name: Latest::new(timestamp, name),
+        expires_ms: Latest::new(timestamp, expires_ms),
+        may_create_buckets: Latest::new(timestamp, may_create_buckets),
     };
     let mut delta = ControlState::default();
     delta.keys.insert(id, Lifetime::Live(key));
@@ -32,7 +32,7 @@ pub(super) fn create(
 
 pub(super) fn update(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: KeyId,
     name: Option<FreeText>,
     expires_ms: Option<Option<u64>>,
@@ -41,13 +41,13 @@ pub(super) fn update(
     let before = state.live_key(id)?;
     let mut after = before.clone();
     if let Some(name) = name {
-        after.name.set(stamp, name);
+        after.name.set(timestamp, name);
     }
     if let Some(expires_ms) = expires_ms {
-        after.expires_ms.set(stamp, expires_ms);
+        after.expires_ms.set(timestamp, expires_ms);
     }
     if let Some(may) = may_create_buckets {
-        after.may_create_buckets.set(stamp, may);
+        after.may_create_buckets.set(timestamp, may);
     }
 
     let mut delta = ControlState::default();
@@ -60,15 +60,16 @@ pub(super) fn update(
 /// Adds the key's new limits to `delta`, if they change.
 pub(super) fn with_limits(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: KeyId,
     limits: Limits,
     mut delta: ControlState,
 ) -> ControlState {
     if limits != state.limits_of(id) {
-        delta
-            .key_limits
-            .insert(id, Latest::after(state.key_limits.get(&id), stamp, limits));
+        delta.key_limits.insert(
+            id,
+            Latest::after(state.key_limits.get(&id), timestamp, limits),
+        );
     }
     delta
 }
@@ -76,7 +77,7 @@ pub(super) fn with_limits(
 /// Deletes a key and its local aliases, so that they no longer count as names of a bucket.
 pub(super) fn delete(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: KeyId,
 ) -> Result<ControlState, ControlError> {
     state.live_key(id)?;
@@ -86,7 +87,7 @@ pub(super) fn delete(
         if name.0 == id && target.get().is_some() {
             delta
                 .local_aliases
-                .insert(name.clone(), Latest::after(Some(target), stamp, None));
+                .insert(name.clone(), Latest::after(Some(target), timestamp, None));
         }
     }
     Ok(delta)
@@ -94,25 +95,25 @@ pub(super) fn delete(
 
 pub(super) fn change_permissions(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     who: (KeyId, BucketId),
     change: Permissions,
     allowed: bool,
 ) -> Result<ControlState, ControlError> {
     state.live_key(who.0)?;
     state.live_bucket(who.1)?;
-    Ok(set_permissions(state, stamp, who, change, allowed))
+    Ok(set_permissions(state, timestamp, who, change, allowed))
 }
 
 /// Like [`change_permissions`], without checking that the key and the bucket exist.
 pub(super) fn set_permissions(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     who: (KeyId, BucketId),
     change: Permissions,
     allowed: bool,
 ) -> ControlState {
-    set_registers(state, stamp, who, change, allowed, |own, other| {
+    set_registers(state, timestamp, who, change, allowed, |own, other| {
         let inherited = if allowed && !own.is_allowed() {
             other.prefix()
         } else {
@@ -124,7 +125,7 @@ pub(super) fn set_permissions(
 
 pub(super) fn allow_within(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     who: (KeyId, BucketId),
     change: Permissions,
     prefix: Option<&PartitionKey>,
@@ -134,16 +135,21 @@ pub(super) fn allow_within(
     if change.owner && prefix.is_some() {
         return Err(ControlError::OwnerWithPrefix);
     }
-    Ok(set_registers(state, stamp, who, change, true, |_, _| {
-        prefix.cloned()
-    }))
+    Ok(set_registers(
+        state,
+        timestamp,
+        who,
+        change,
+        true,
+        |_, _| prefix.cloned(),
+    ))
 }
 
 /// `prefix` chooses the new prefix of reading or writing, from that permission and the other one as
 /// they were.
 fn set_registers(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     who: (KeyId, BucketId),
     change: Permissions,
     allowed: bool,
@@ -165,15 +171,15 @@ fn set_registers(
     if change.read {
         after
             .read
-            .set(stamp, ItemPermission::new(allowed, prefix(read, write)));
+            .set(timestamp, ItemPermission::new(allowed, prefix(read, write)));
     }
     if change.write {
         after
             .write
-            .set(stamp, ItemPermission::new(allowed, prefix(write, read)));
+            .set(timestamp, ItemPermission::new(allowed, prefix(write, read)));
     }
     if change.owner {
-        after.owner.set(stamp, allowed);
+        after.owner.set(timestamp, allowed);
     }
 
     let mut delta = ControlState::default();

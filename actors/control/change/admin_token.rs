@@ -8,7 +8,7 @@ use troupe_base::limits::{ADMIN_SCOPE_MAX, CONTROL_TEXT_BYTES_MAX};
 
 pub(super) fn create(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: AdminTokenId,
     secret_sha256: [u8; 32],
     name: FreeText,
@@ -22,10 +22,10 @@ pub(super) fn create(
 
     let token = AdminTokenState {
         secret_sha256,
-        created_ms: stamp.time_ms,
-        name: Latest::new(stamp, name),
-        expires_ms: Latest::new(stamp, expires_ms),
-        scope: Latest::new(stamp, scope),
+        created_ms: timestamp.time_ms,
+        name: Latest::new(timestamp, name),
+        expires_ms: Latest::new(timestamp, expires_ms),
+        scope: Latest::new(timestamp, scope),
         creators: Vec::new(),
     };
     let mut delta = ControlState::default();
@@ -35,7 +35,7 @@ pub(super) fn create(
 
 pub(super) fn update(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: AdminTokenId,
     name: Option<FreeText>,
     expires_ms: Option<Option<u64>>,
@@ -44,14 +44,14 @@ pub(super) fn update(
     let before = live(state, id)?;
     let mut after = before.clone();
     if let Some(name) = name {
-        after.name.set(stamp, name);
+        after.name.set(timestamp, name);
     }
     if let Some(expires_ms) = expires_ms {
-        after.expires_ms.set(stamp, expires_ms);
+        after.expires_ms.set(timestamp, expires_ms);
     }
     if let Some(scope) = scope {
         check_scope(&scope)?;
-        after.scope.set(stamp, scope);
+        after.scope.set(timestamp, scope);
     }
 
     let mut delta = ControlState::default();
@@ -102,10 +102,10 @@ pub(super) fn with_creator(
     Ok(delta)
 }
 
-/// The token, if it may call `endpoint` at the time of `stamp`.
+/// The token, if it may call `endpoint` at the time of `timestamp`.
 pub(super) fn authorise<'s>(
     state: &'s ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: AdminTokenId,
     endpoint: &str,
 ) -> Result<&'s AdminTokenState, ControlError> {
@@ -113,7 +113,7 @@ pub(super) fn authorise<'s>(
     let is_in_time = token
         .expires_ms
         .get()
-        .is_none_or(|expires| stamp.time_ms < expires);
+        .is_none_or(|expires| timestamp.time_ms < expires);
     if is_in_time && allows(token, endpoint) {
         Ok(token)
     } else {

@@ -8,7 +8,7 @@ use troupe_base::ids::NodeId;
 
 pub(super) fn set_node(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     node: NodeId,
     has_repository: bool,
 ) -> ControlState {
@@ -18,21 +18,22 @@ pub(super) fn set_node(
     } else if let Some(nodes) = &mut nodes {
         nodes.remove(&node);
     }
-    replace(state, stamp, nodes)
+    replace(state, timestamp, nodes)
 }
 
-pub(super) fn retire(state: &ControlState, stamp: Timestamp) -> ControlState {
-    replace(state, stamp, None)
+pub(super) fn retire(state: &ControlState, timestamp: Timestamp) -> ControlState {
+    replace(state, timestamp, None)
 }
 
 fn replace(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     nodes: Option<BTreeSet<NodeId>>,
 ) -> ControlState {
     let is_changed = state.backup_nodes() != nodes.as_ref();
     ControlState {
-        backup_nodes: is_changed.then(|| Latest::after(state.backup_nodes.as_ref(), stamp, nodes)),
+        backup_nodes: is_changed
+            .then(|| Latest::after(state.backup_nodes.as_ref(), timestamp, nodes)),
         ..ControlState::default()
     }
 }

@@ -14,7 +14,7 @@ const FINAL_DELETIONS_MAX: usize = 8;
 
 pub(super) fn create(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     global_alias: Option<Alias>,
     local_alias: Option<(KeyId, Alias, Permissions)>,
@@ -34,20 +34,20 @@ pub(super) fn create(
     }
 
     let bucket = BucketState {
-        created_ms: stamp.time_ms,
+        created_ms: timestamp.time_ms,
         cors_rules: Latest::unset(Vec::new()),
     };
     let mut delta = ControlState::default();
     delta.buckets.insert(id, Lifetime::Live(bucket));
 
     if let Some(alias) = global_alias {
-        delta.merge_with(&link_global(state, stamp, id, alias)?);
+        delta.merge_with(&link_global(state, timestamp, id, alias)?);
     }
     if let Some((key, alias, permissions)) = local_alias {
-        delta.merge_with(&link_local(state, stamp, id, key, alias)?);
+        delta.merge_with(&link_local(state, timestamp, id, key, alias)?);
         delta.merge_with(&access_key::set_permissions(
             state,
-            stamp,
+            timestamp,
             (key, id),
             permissions,
             true,
@@ -59,7 +59,7 @@ pub(super) fn create(
 /// Deletes a bucket. Its aliases become free at once, and its permissions are ignored from now on.
 pub(super) fn delete(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     closed: Option<Timestamp>,
 ) -> Result<ControlState, ControlError> {
@@ -75,7 +75,7 @@ pub(super) fn delete(
             names.global.push(alias.clone());
             delta
                 .global_aliases
-                .insert(alias.clone(), Latest::after(Some(target), stamp, None));
+                .insert(alias.clone(), Latest::after(Some(target), timestamp, None));
         }
     }
     for (name, target) in &state.local_aliases {
@@ -83,43 +83,43 @@ pub(super) fn delete(
             names.local.push(name.clone());
             delta
                 .local_aliases
-                .insert(name.clone(), Latest::after(Some(target), stamp, None));
+                .insert(name.clone(), Latest::after(Some(target), timestamp, None));
         }
     }
-    delta.merge_with(&set_closing(state, stamp, id, Closing::Deleted(names)));
+    delta.merge_with(&set_closing(state, timestamp, id, Closing::Deleted(names)));
 
     // Each deletion makes a few old ones final, so their settings do not pile up.
     for old in state
         .deleted_buckets()
-        .filter(|old| !old.can_return(stamp.time_ms))
+        .filter(|old| !old.can_return(timestamp.time_ms))
         .take(FINAL_DELETIONS_MAX)
     {
         delta.buckets.insert(old.id, Lifetime::Deleted);
-        delta.merge_with(&set_closing(state, stamp, old.id, Closing::Closed));
+        delta.merge_with(&set_closing(state, timestamp, old.id, Closing::Closed));
     }
     Ok(delta)
 }
 
 pub(super) fn undelete(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     alias: Option<Alias>,
 ) -> Result<ControlState, ControlError> {
     let deleted = state
         .deleted_buckets()
-        .find(|deleted| deleted.id == id && deleted.can_return(stamp.time_ms));
+        .find(|deleted| deleted.id == id && deleted.can_return(timestamp.time_ms));
     let DeletedBucket { names, .. } = deleted.ok_or(ControlError::NoSuchBucket(id))?;
 
-    let mut delta = set_closing(state, stamp, id, Closing::Open);
+    let mut delta = set_closing(state, timestamp, id, Closing::Open);
     let global = names
         .global
         .into_iter()
-        .map(|name| link_global(state, stamp, id, name));
+        .map(|name| link_global(state, timestamp, id, name));
     let local = names
         .local
         .into_iter()
-        .map(|(key, name)| link_local(state, stamp, id, key, name));
+        .map(|(key, name)| link_local(state, timestamp, id, key, name));
     for linked in global.chain(local) {
         match linked {
             // A local alias ends with its key.
@@ -131,51 +131,52 @@ pub(super) fn undelete(
     }
 
     if let Some(alias) = alias {
-        delta.merge_with(&link_global(state, stamp, id, alias)?);
+        delta.merge_with(&link_global(state, timestamp, id, alias)?);
     }
     Ok(delta)
 }
 
-/// Closes a bucket. A closed bucket gets a new stamp, so that a deletion that began earlier can no
-/// longer finish.
+/// Closes a bucket. A closed bucket gets a new timestamp, so that a deletion that began earlier can
+/// no longer finish.
 pub(super) fn close(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
 ) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
-    Ok(set_closing(state, stamp, id, Closing::Closed))
+    Ok(set_closing(state, timestamp, id, Closing::Closed))
 }
 
 pub(super) fn reopen(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     closed: Timestamp,
 ) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
     match state.closed_at(id) {
-        Some(now) if now == closed => Ok(set_closing(state, stamp, id, Closing::Open)),
+        Some(now) if now == closed => Ok(set_closing(state, timestamp, id, Closing::Open)),
         Some(_) | None => Err(ControlError::NotClosed(id)),
     }
 }
 
 fn set_closing(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     closing: Closing,
 ) -> ControlState {
     let mut delta = ControlState::default();
-    delta
-        .closing
-        .insert(id, Latest::after(state.closing.get(&id), stamp, closing));
+    delta.closing.insert(
+        id,
+        Latest::after(state.closing.get(&id), timestamp, closing),
+    );
     delta
 }
 
 pub(super) fn set_quotas(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     quotas: Quotas,
 ) -> Result<ControlState, ControlError> {
@@ -183,20 +184,20 @@ pub(super) fn set_quotas(
     let mut delta = ControlState::default();
     delta
         .quotas
-        .insert(id, Latest::after(state.quotas.get(&id), stamp, quotas));
+        .insert(id, Latest::after(state.quotas.get(&id), timestamp, quotas));
     Ok(delta)
 }
 
 pub(super) fn set_cors_rules(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     rules: Vec<CorsRule>,
 ) -> Result<ControlState, ControlError> {
     check_cors_rules(&rules)?;
     let before = state.live_bucket(id)?;
     let mut after = before.clone();
-    after.cors_rules.set(stamp, rules);
+    after.cors_rules.set(timestamp, rules);
     let mut delta = ControlState::default();
     if after != *before {
         delta.buckets.insert(id, Lifetime::Live(after));
@@ -210,7 +211,7 @@ impl ControlState {
         self.closing
             .get(&id)
             .filter(|closing| *closing.get() == Closing::Closed)
-            .map(Latest::stamp)
+            .map(Latest::timestamp)
     }
 
     /// The buckets whose deletion is not final.
@@ -219,7 +220,7 @@ impl ControlState {
             match (closing.get(), self.buckets.get(id)?) {
                 (Closing::Deleted(names), Lifetime::Live(_)) => Some(DeletedBucket {
                     id: *id,
-                    deleted_ms: closing.stamp().time_ms,
+                    deleted_ms: closing.timestamp().time_ms,
                     names: names.clone(),
                 }),
                 _ => None,
@@ -242,18 +243,18 @@ impl ControlState {
 
 pub(super) fn add_global(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     alias: Alias,
 ) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
-    link_global(state, stamp, id, alias)
+    link_global(state, timestamp, id, alias)
 }
 
 /// Adds a global alias without checking that the bucket exists, as it may be new.
 fn link_global(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     alias: Alias,
 ) -> Result<ControlState, ControlError> {
@@ -263,7 +264,7 @@ fn link_global(
         Some(_) => return Err(ControlError::AliasTaken(alias)),
         None => {
             let before = state.global_aliases.get(&alias);
-            let target = Latest::after(before, stamp, Some(id));
+            let target = Latest::after(before, timestamp, Some(id));
             delta.global_aliases.insert(alias, target);
         }
     }
@@ -272,7 +273,7 @@ fn link_global(
 
 pub(super) fn remove_global(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     alias: Alias,
 ) -> Result<ControlState, ControlError> {
@@ -284,26 +285,26 @@ pub(super) fn remove_global(
         return Err(ControlError::LastAlias(alias));
     }
     let mut delta = ControlState::default();
-    let target = Latest::after(state.global_aliases.get(&alias), stamp, None);
+    let target = Latest::after(state.global_aliases.get(&alias), timestamp, None);
     delta.global_aliases.insert(alias, target);
     Ok(delta)
 }
 
 pub(super) fn add_local(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     key: KeyId,
     alias: Alias,
 ) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
-    link_local(state, stamp, id, key, alias)
+    link_local(state, timestamp, id, key, alias)
 }
 
 /// Adds a local alias without checking that the bucket exists, as it may be new.
 fn link_local(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     key: KeyId,
     alias: Alias,
@@ -315,7 +316,7 @@ fn link_local(
         Some(_) => return Err(ControlError::AliasTaken(alias)),
         None => {
             let before = state.local_aliases.get(&(key, alias.clone()));
-            let target = Latest::after(before, stamp, Some(id));
+            let target = Latest::after(before, timestamp, Some(id));
             delta.local_aliases.insert((key, alias), target);
         }
     }
@@ -324,7 +325,7 @@ fn link_local(
 
 pub(super) fn remove_local(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: BucketId,
     key: KeyId,
     alias: Alias,
@@ -339,7 +340,7 @@ pub(super) fn remove_local(
     }
     let mut delta = ControlState::default();
     let name = (key, alias);
-    let target = Latest::after(state.local_aliases.get(&name), stamp, None);
+    let target = Latest::after(state.local_aliases.get(&name), timestamp, None);
     delta.local_aliases.insert(name, target);
     Ok(delta)
 }

@@ -9,7 +9,7 @@ use crate::state::ControlState;
 
 pub(super) fn import(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     revision: u64,
     changes: Vec<ImportChange>,
 ) -> Result<ControlState, ControlError> {
@@ -30,7 +30,7 @@ pub(super) fn import(
         {
             return Err(ControlError::ImportOutdated);
         }
-        let step = delta_of(&state, stamp, change)?;
+        let step = delta_of(&state, timestamp, change)?;
         state.merge_with(&step);
         delta.merge_with(&step);
     }
@@ -63,7 +63,7 @@ fn touched(state: &ControlState, change: &ImportChange) -> Vec<Imported> {
 
 fn delta_of(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     change: ImportChange,
 ) -> Result<ControlState, ControlError> {
     match change {
@@ -76,10 +76,15 @@ fn delta_of(
         } => {
             let delta = match state.live_key(id) {
                 Ok(key) if *key.secret.get() != secret => Err(ControlError::OtherSecret(id.into())),
-                Ok(_) => {
-                    access_key::update(state, stamp, id, Some(name), Some(expires_ms), Some(may))
-                }
-                Err(_) => access_key::create(state, stamp, id, secret, name, expires_ms, may),
+                Ok(_) => access_key::update(
+                    state,
+                    timestamp,
+                    id,
+                    Some(name),
+                    Some(expires_ms),
+                    Some(may),
+                ),
+                Err(_) => access_key::create(state, timestamp, id, secret, name, expires_ms, may),
             };
             Ok(ControlState {
                 imported: [Imported::Key(id)].into(),
@@ -87,21 +92,21 @@ fn delta_of(
             })
         }
         ImportChange::Expire(id, ms) => {
-            access_key::update(state, stamp, id, None, Some(Some(ms)), None)
+            access_key::update(state, timestamp, id, None, Some(Some(ms)), None)
         }
         ImportChange::Bucket(id) => {
             let delta = match state.live_bucket(id) {
                 Ok(_) => ControlState::default(),
-                Err(_) => bucket::create(state, stamp, id, None, None)?,
+                Err(_) => bucket::create(state, timestamp, id, None, None)?,
             };
             Ok(ControlState {
                 imported: [Imported::Bucket(id)].into(),
                 ..delta
             })
         }
-        ImportChange::Cors(id, rules) => bucket::set_cors_rules(state, stamp, id, rules),
+        ImportChange::Cors(id, rules) => bucket::set_cors_rules(state, timestamp, id, rules),
         ImportChange::Alias(None, alias, target) => {
-            let target = Latest::after(state.global_aliases.get(&alias), stamp, target);
+            let target = Latest::after(state.global_aliases.get(&alias), timestamp, target);
             Ok(ControlState {
                 global_aliases: [(alias, target)].into(),
                 ..ControlState::default()
@@ -109,17 +114,17 @@ fn delta_of(
         }
         ImportChange::Alias(Some(key), alias, target) => {
             let name = (key, alias);
-            let target = Latest::after(state.local_aliases.get(&name), stamp, target);
+            let target = Latest::after(state.local_aliases.get(&name), timestamp, target);
             Ok(ControlState {
                 local_aliases: [(name, target)].into(),
                 ..ControlState::default()
             })
         }
         ImportChange::Allow(key, id, which) => {
-            access_key::change_permissions(state, stamp, (key, id), which, true)
+            access_key::change_permissions(state, timestamp, (key, id), which, true)
         }
         ImportChange::Deny(key, id, which) => {
-            access_key::change_permissions(state, stamp, (key, id), which, false)
+            access_key::change_permissions(state, timestamp, (key, id), which, false)
         }
     }
 }

@@ -12,7 +12,7 @@ use troupe_base::limits::{CONTROL_TEXT_BYTES_MAX, REPLICATION_FACTOR_MAX};
 
 pub(super) fn stage(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     roles: Vec<(NodeId, StagedRole)>,
     parameters: Option<ParameterChanges>,
 ) -> Result<ControlState, ControlError> {
@@ -20,7 +20,7 @@ pub(super) fn stage(
     let mut delta = ControlState::default();
     for (node, change) in roles {
         let change = simplify(&current.roles, node, change)?;
-        stage_role(state, &mut delta, stamp, node, change);
+        stage_role(state, &mut delta, timestamp, node, change);
     }
 
     if let Some(parameters) = parameters {
@@ -46,7 +46,7 @@ pub(super) fn stage(
         } else {
             staged.beyond(&current.parameters)
         };
-        stage_parameters(state, &mut delta, stamp, change);
+        stage_parameters(state, &mut delta, timestamp, change);
     }
     Ok(delta)
 }
@@ -86,7 +86,7 @@ fn simplify(
 /// change are inherited from the previous version, or from `first` for the first version.
 pub(super) fn apply(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     first: &LayoutParameters,
     version: u64,
 ) -> Result<ControlState, ControlError> {
@@ -99,15 +99,15 @@ pub(super) fn apply(
     }
 
     // Reverting clears what is staged, so its delta also shows whether anything is.
-    let mut delta = revert(state, stamp);
+    let mut delta = revert(state, timestamp);
     if delta.staged_roles.is_empty() && delta.staged_parameters.is_none() {
         return Err(ControlError::NothingStaged);
     }
 
     let mut next = state.next_layout(first)?;
     if current.number == 0 {
-        // The first version's id is the cluster id. The stamp is unique, so the id is too.
-        next.parent = LayoutId(Sha256::digest(stamp.encode()).into());
+        // The first version's id is the cluster id. The timestamp is unique, so the id is too.
+        next.parent = LayoutId(Sha256::digest(timestamp.encode()).into());
         delta.electorate = next.number;
     }
     delta.layouts.insert(next.number, Arc::new(next));
@@ -141,13 +141,13 @@ pub(super) fn withdraw(
 /// Withdraws a version without an operator, and records that for one.
 pub(super) fn withdraw_stalled(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     version: u64,
     back_to: u64,
 ) -> Result<ControlState, ControlError> {
     let withdrawn = Some(Latest::after(
         state.withdrawn.as_ref(),
-        stamp,
+        timestamp,
         Some(version),
     ));
     Ok(ControlState {
@@ -175,7 +175,7 @@ pub(super) fn move_electorate(state: &ControlState, version: u64) -> ControlStat
 /// Stops layout changes from waiting for dead nodes.
 pub(super) fn skip_dead_nodes(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     nodes: &[NodeId],
     version: u64,
     may_miss_data: bool,
@@ -199,19 +199,19 @@ pub(super) fn skip_dead_nodes(
 
     // The data that is given up may include revocations, so all temporary credentials end.
     if may_miss_data {
-        delta.revoked_up_to_ms = state.revoking(None, stamp.time_ms).revoked_up_to_ms;
+        delta.revoked_up_to_ms = state.revoking(None, timestamp.time_ms).revoked_up_to_ms;
     }
     Ok(delta)
 }
 
-pub(super) fn revert(state: &ControlState, stamp: Timestamp) -> ControlState {
+pub(super) fn revert(state: &ControlState, timestamp: Timestamp) -> ControlState {
     let mut delta = ControlState::default();
     for node in state.staged_roles.keys() {
-        stage_role(state, &mut delta, stamp, *node, StagedRole::Unchanged);
+        stage_role(state, &mut delta, timestamp, *node, StagedRole::Unchanged);
     }
-    stage_parameters(state, &mut delta, stamp, ParameterChanges::default());
+    stage_parameters(state, &mut delta, timestamp, ParameterChanges::default());
     if state.withdrawn_version().is_some() {
-        delta.withdrawn = Some(Latest::after(state.withdrawn.as_ref(), stamp, None));
+        delta.withdrawn = Some(Latest::after(state.withdrawn.as_ref(), timestamp, None));
     }
     delta
 }
@@ -219,7 +219,7 @@ pub(super) fn revert(state: &ControlState, stamp: Timestamp) -> ControlState {
 fn stage_role(
     state: &ControlState,
     delta: &mut ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     node: NodeId,
     change: StagedRole,
 ) {
@@ -233,20 +233,20 @@ fn stage_role(
     if *before.map_or(&unchanged, Latest::get) != change {
         delta
             .staged_roles
-            .insert(node, Latest::after(before, stamp, change));
+            .insert(node, Latest::after(before, timestamp, change));
     }
 }
 
 fn stage_parameters(
     state: &ControlState,
     delta: &mut ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     change: ParameterChanges,
 ) {
     if state.staged_parameters() != change {
         delta.staged_parameters = Some(Latest::after(
             state.staged_parameters.as_ref(),
-            stamp,
+            timestamp,
             change,
         ));
     }

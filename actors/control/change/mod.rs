@@ -1,4 +1,4 @@
-//! Turns each command into a delta or an error. These are pure functions of state, stamp and
+//! Turns each command into a delta or an error. These are pure functions of state, timestamp and
 //! command.
 
 mod access_key;
@@ -20,7 +20,7 @@ use crate::layout::LayoutParameters;
 /// parameters of a first layout version.
 pub(super) fn delta_of(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     first: &LayoutParameters,
     command: Command,
 ) -> Result<ControlState, ControlError> {
@@ -30,52 +30,56 @@ pub(super) fn delta_of(
             endpoint,
             command,
         } => {
-            let caller = admin_token::authorise(state, stamp, token, endpoint)?;
+            let caller = admin_token::authorise(state, timestamp, token, endpoint)?;
             admin_token::check_within(state, caller, &command)?;
             admin_token::with_creator(
                 state,
                 token,
                 caller,
-                delta_of(state, stamp, first, *command)?,
+                delta_of(state, timestamp, first, *command)?,
             )
         }
         Command::CreateBucket {
             id,
             global_alias,
             local_alias,
-        } => bucket::create(state, stamp, id, global_alias, local_alias),
-        Command::DeleteBucket { id, closed } => bucket::delete(state, stamp, id, closed),
-        Command::UndeleteBucket { id, alias } => bucket::undelete(state, stamp, id, alias),
-        Command::CloseBucket { id } => bucket::close(state, stamp, id),
-        Command::ReopenBucket { id, closed } => bucket::reopen(state, stamp, id, closed),
-        Command::Provision { bucket, key } => provision::provision(state, stamp, bucket, key),
-        Command::Import { revision, changes } => import::import(state, stamp, revision, changes),
-        Command::SetCorsRules { id, rules } => bucket::set_cors_rules(state, stamp, id, rules),
-        Command::SetQuotas { id, quotas } => bucket::set_quotas(state, stamp, id, quotas),
-        Command::AddGlobalAlias { id, alias } => bucket::add_global(state, stamp, id, alias),
-        Command::RemoveGlobalAlias { id, alias } => bucket::remove_global(state, stamp, id, alias),
+        } => bucket::create(state, timestamp, id, global_alias, local_alias),
+        Command::DeleteBucket { id, closed } => bucket::delete(state, timestamp, id, closed),
+        Command::UndeleteBucket { id, alias } => bucket::undelete(state, timestamp, id, alias),
+        Command::CloseBucket { id } => bucket::close(state, timestamp, id),
+        Command::ReopenBucket { id, closed } => bucket::reopen(state, timestamp, id, closed),
+        Command::Provision { bucket, key } => provision::provision(state, timestamp, bucket, key),
+        Command::Import { revision, changes } => {
+            import::import(state, timestamp, revision, changes)
+        }
+        Command::SetCorsRules { id, rules } => bucket::set_cors_rules(state, timestamp, id, rules),
+        Command::SetQuotas { id, quotas } => bucket::set_quotas(state, timestamp, id, quotas),
+        Command::AddGlobalAlias { id, alias } => bucket::add_global(state, timestamp, id, alias),
+        Command::RemoveGlobalAlias { id, alias } => {
+            bucket::remove_global(state, timestamp, id, alias)
+        }
         Command::AddLocalAlias { id, key, alias } => {
-            bucket::add_local(state, stamp, id, key, alias)
+            bucket::add_local(state, timestamp, id, key, alias)
         }
         Command::RemoveLocalAlias { id, key, alias } => {
-            bucket::remove_local(state, stamp, id, key, alias)
+            bucket::remove_local(state, timestamp, id, key, alias)
         }
         Command::Allow {
             key,
             id,
             permissions,
-        } => access_key::change_permissions(state, stamp, (key, id), permissions, true),
+        } => access_key::change_permissions(state, timestamp, (key, id), permissions, true),
         Command::AllowWithin {
             key,
             id,
             permissions,
             prefix,
-        } => access_key::allow_within(state, stamp, (key, id), permissions, prefix.as_ref()),
+        } => access_key::allow_within(state, timestamp, (key, id), permissions, prefix.as_ref()),
         Command::Deny {
             key,
             id,
             permissions,
-        } => access_key::change_permissions(state, stamp, (key, id), permissions, false),
+        } => access_key::change_permissions(state, timestamp, (key, id), permissions, false),
         Command::CreateKey {
             id,
             secret,
@@ -86,14 +90,14 @@ pub(super) fn delta_of(
         } => {
             let delta = access_key::create(
                 state,
-                stamp,
+                timestamp,
                 id,
                 secret,
                 name,
                 expires_ms,
                 may_create_buckets,
             )?;
-            Ok(access_key::with_limits(state, stamp, id, limits, delta))
+            Ok(access_key::with_limits(state, timestamp, id, limits, delta))
         }
         Command::UpdateKey {
             id,
@@ -102,10 +106,11 @@ pub(super) fn delta_of(
             may_create_buckets,
             limits,
         } => {
-            let delta = access_key::update(state, stamp, id, name, expires_ms, may_create_buckets)?;
+            let delta =
+                access_key::update(state, timestamp, id, name, expires_ms, may_create_buckets)?;
             Ok(access_key::with_limits(
                 state,
-                stamp,
+                timestamp,
                 id,
                 state.limits_of(id).with(limits),
                 delta,
@@ -118,40 +123,40 @@ pub(super) fn delta_of(
         Command::RecordClockCorrection { known, now_ms } => {
             Ok(state.correcting_clock(known, now_ms))
         }
-        Command::DeleteKey { id } => access_key::delete(state, stamp, id),
+        Command::DeleteKey { id } => access_key::delete(state, timestamp, id),
         Command::CreateAdminToken {
             id,
             secret_sha256,
             name,
             expires_ms,
             scope,
-        } => admin_token::create(state, stamp, id, secret_sha256, name, expires_ms, scope),
+        } => admin_token::create(state, timestamp, id, secret_sha256, name, expires_ms, scope),
         Command::UpdateAdminToken {
             id,
             name,
             expires_ms,
             scope,
-        } => admin_token::update(state, stamp, id, name, expires_ms, scope),
+        } => admin_token::update(state, timestamp, id, name, expires_ms, scope),
         Command::DeleteAdminToken {
             id,
             with_descendants,
         } => admin_token::delete(state, id, with_descendants),
         Command::StageLayout { roles, parameters } => {
-            layout::stage(state, stamp, roles, parameters)
+            layout::stage(state, timestamp, roles, parameters)
         }
         Command::SkipDeadNodes {
             nodes,
             version,
             may_miss_data,
-        } => layout::skip_dead_nodes(state, stamp, &nodes, version, may_miss_data),
-        Command::ApplyLayout { version } => layout::apply(state, stamp, first, version),
+        } => layout::skip_dead_nodes(state, timestamp, &nodes, version, may_miss_data),
+        Command::ApplyLayout { version } => layout::apply(state, timestamp, first, version),
         Command::WithdrawLayout {
             version,
             back_to,
             dead,
         } => layout::withdraw(state, version, back_to, &dead),
         Command::WithdrawStalledLayout { version, back_to } => {
-            layout::withdraw_stalled(state, stamp, version, back_to)
+            layout::withdraw_stalled(state, timestamp, version, back_to)
         }
         Command::FinalizeUpgrade { version } => upgrade::finalize(state, version),
         Command::ActivateFormat { version, raised } => {
@@ -160,9 +165,9 @@ pub(super) fn delta_of(
         Command::SetBackupNode {
             node,
             has_repository,
-        } => Ok(backup::set_node(state, stamp, node, has_repository)),
-        Command::RetireBackup => Ok(backup::retire(state, stamp)),
-        Command::RevertLayout => Ok(layout::revert(state, stamp)),
+        } => Ok(backup::set_node(state, timestamp, node, has_repository)),
+        Command::RetireBackup => Ok(backup::retire(state, timestamp)),
+        Command::RevertLayout => Ok(layout::revert(state, timestamp)),
         Command::MoveElectorate { version } => Ok(layout::move_electorate(state, version)),
     }
 }

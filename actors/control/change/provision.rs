@@ -11,31 +11,31 @@ use troupe_base::ids::BucketId;
 
 pub(super) fn provision(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     bucket: Option<(Alias, BucketId)>,
     key: Option<(KeyId, SecretKey, FreeText)>,
 ) -> Result<ControlState, ControlError> {
     let mut delta = ControlState::default();
     let name = bucket.as_ref().map(|(name, _)| name.clone());
     if let Some((name, id)) = bucket {
-        delta.merge_with(&provision_bucket(state, stamp, name, id)?);
+        delta.merge_with(&provision_bucket(state, timestamp, name, id)?);
     }
 
     let Some((id, secret, text)) = key else {
         return Ok(delta);
     };
-    delta.merge_with(&provision_key(state, stamp, id, secret, text)?);
+    delta.merge_with(&provision_key(state, timestamp, id, secret, text)?);
 
     let Some(name) = name else { return Ok(delta) };
     let mut after = state.clone();
     after.merge_with(&delta);
-    delta.merge_with(&grant(&after, stamp, id, &name));
+    delta.merge_with(&grant(&after, timestamp, id, &name));
     Ok(delta)
 }
 
 fn provision_bucket(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     name: Alias,
     id: BucketId,
 ) -> Result<ControlState, ControlError> {
@@ -43,14 +43,14 @@ fn provision_bucket(
         return Ok(ControlState::default());
     };
     if state.global_target(&name).is_none() {
-        delta.merge_with(&bucket::create(state, stamp, id, Some(name), None)?);
+        delta.merge_with(&bucket::create(state, timestamp, id, Some(name), None)?);
     }
     Ok(delta)
 }
 
 fn provision_key(
     state: &ControlState,
-    stamp: Timestamp,
+    timestamp: Timestamp,
     id: KeyId,
     secret: SecretKey,
     text: FreeText,
@@ -66,14 +66,14 @@ fn provision_key(
     };
     if !state.keys.contains_key(&id) {
         delta.merge_with(&access_key::create(
-            state, stamp, id, secret, text, None, false,
+            state, timestamp, id, secret, text, None, false,
         )?);
     }
     Ok(delta)
 }
 
 /// Grants the key all permissions on the bucket, if both exist.
-fn grant(state: &ControlState, stamp: Timestamp, key: KeyId, name: &Alias) -> ControlState {
+fn grant(state: &ControlState, timestamp: Timestamp, key: KeyId, name: &Alias) -> ControlState {
     let bucket = state
         .global_target(name)
         .filter(|_| state.live_key(key).is_ok());
@@ -83,7 +83,7 @@ fn grant(state: &ControlState, stamp: Timestamp, key: KeyId, name: &Alias) -> Co
     };
     delta.merge_with(&access_key::set_permissions(
         state,
-        stamp,
+        timestamp,
         (key, bucket),
         Permissions::ALL,
         true,

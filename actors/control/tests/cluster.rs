@@ -241,7 +241,7 @@ impl Cluster {
     }
 
     /// A node without a role forges an admin token, and a node with a role sets an alias with the
-    /// highest possible stamp.
+    /// highest possible timestamp.
     fn attack(&mut self, from: NodeId) {
         let to = self.any_member();
         let mut change = ControlState::default();

@@ -8,12 +8,12 @@ use crate::layout::{
 use crate::rows::{DecreePosition, acceptor_row, position_row, read_acceptor, read_position};
 use troupe_base::ids::ShardIndex;
 
-/// `bb` stands for a stamp at 1,000 ms by node `aa…`.
+/// `bb` stands for a timestamp at 1,000 ms by node `aa…`.
 fn check(delta: ControlState, key: &str, value: &str) {
-    let stamp = format!("e807{}", "aa".repeat(32));
+    let timestamp = format!("e807{}", "aa".repeat(32));
     let bucket = "22".repeat(32);
     let expand = |text: &str| {
-        text.replace('S', &stamp)
+        text.replace('S', &timestamp)
             .replace('B', &bucket)
             .replace([' ', '\n'], "")
     };

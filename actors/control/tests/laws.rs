@@ -15,7 +15,7 @@ use troupe_base::format::FormatVersion;
 use troupe_base::ids::ShardIndex;
 
 /// Like the strategies below, it has few values, so that two states often contain the same entity.
-fn stamp() -> impl Strategy<Value = Timestamp> {
+fn timestamp() -> impl Strategy<Value = Timestamp> {
     (0..4_u64, 0..3_u8).prop_map(|(time_ms, node)| Timestamp {
         time_ms,
         node: NodeId([node; 32]),
@@ -25,7 +25,7 @@ fn stamp() -> impl Strategy<Value = Timestamp> {
 fn latest<T: Clone + Ord + std::fmt::Debug>(
     value: impl Strategy<Value = T>,
 ) -> impl Strategy<Value = Latest<T>> {
-    (stamp(), value).prop_map(|(stamp, value)| Latest::new(stamp, value))
+    (timestamp(), value).prop_map(|(timestamp, value)| Latest::new(timestamp, value))
 }
 
 fn lifetime<T: std::fmt::Debug + Clone>(
@@ -250,7 +250,7 @@ fn progress() -> impl Strategy<Value = ControlState> {
 }
 
 fn state() -> impl Strategy<Value = ControlState> {
-    let secret = (stamp(), 0..3_u8).prop_map(|(drawn, byte)| ClusterSecret {
+    let secret = (timestamp(), 0..3_u8).prop_map(|(drawn, byte)| ClusterSecret {
         drawn,
         token_key: [byte; 32],
     });

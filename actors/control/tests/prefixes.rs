@@ -49,11 +49,11 @@ fn deny(permissions: Permissions) -> Command {
 }
 
 fn delta(state: &ControlState, node: u8, command: Command) -> Result<ControlState, ControlError> {
-    let stamp = Timestamp {
+    let timestamp = Timestamp {
         time_ms: 1,
         node: NodeId([node; 32]),
     };
-    delta_of(state, stamp, &LayoutParameters::replicated(1), command)
+    delta_of(state, timestamp, &LayoutParameters::replicated(1), command)
 }
 
 fn after(mut state: ControlState, node: u8, commands: &[Command]) -> ControlState {

@@ -6,7 +6,7 @@ use crate::layout::LayoutsInUse;
 use ed25519_dalek::SigningKey;
 use std::sync::Arc;
 use troupe_base::ids::ShardIndex;
-use troupe_base::limits::{STAMP_AHEAD_MS_MAX, STAMP_CEILING_MS};
+use troupe_base::limits::{TIMESTAMP_AHEAD_MS_MAX, TIMESTAMP_CEILING_MS};
 
 /// When the simulated clusters begin.
 const BEGIN_MS: u64 = 1_700_000_000_000;
@@ -130,20 +130,20 @@ fn a_node_cannot_give_itself_a_role() {
 }
 
 #[test]
-fn a_node_with_a_wrong_clock_stamps_by_the_clusters_time() {
+fn a_node_with_a_wrong_clock_timestamps_by_the_clusters_time() {
     for clock_ms in [1 << 62, 86_400_000, -86_400_000] {
         let (mut cluster, [first, _, wrong]) = founded([0, 0, clock_ms]);
         cluster.command(wrong, create_bucket(BUCKET, "photos"));
-        let stamp = cluster.state(first).global_aliases[&alias("photos")].stamp();
+        let timestamp = cluster.state(first).global_aliases[&alias("photos")].timestamp();
         assert!(
-            stamp.time_ms.abs_diff(BEGIN_MS) < STAMP_AHEAD_MS_MAX,
-            "{clock_ms}: {stamp:?}"
+            timestamp.time_ms.abs_diff(BEGIN_MS) < TIMESTAMP_AHEAD_MS_MAX,
+            "{clock_ms}: {timestamp:?}"
         );
     }
 }
 
 /// The name `photos`, set to no bucket.
-fn stamped(time_ms: u64, node: NodeId) -> ControlState {
+fn timestamped(time_ms: u64, node: NodeId) -> ControlState {
     let name = (
         alias("photos"),
         Latest::new(Timestamp { time_ms, node }, None),
@@ -155,11 +155,11 @@ fn stamped(time_ms: u64, node: NodeId) -> ControlState {
 }
 
 #[test]
-fn voters_refuse_a_proposal_that_is_stamped_far_ahead() {
+fn voters_refuse_a_proposal_that_is_timestamped_far_ahead() {
     let (mut cluster, [first, _, proposer]) = founded([0; 3]);
-    let are_chosen = [2 * STAMP_AHEAD_MS_MAX, STAMP_AHEAD_MS_MAX].map(|ahead_ms| {
+    let are_chosen = [2 * TIMESTAMP_AHEAD_MS_MAX, TIMESTAMP_AHEAD_MS_MAX].map(|ahead_ms| {
         let [_, _, proposal] =
-            cluster.carriers(proposer, first, &stamped(BEGIN_MS + ahead_ms, proposer));
+            cluster.carriers(proposer, first, &timestamped(BEGIN_MS + ahead_ms, proposer));
         cluster.forge(proposer, first, proposal);
         cluster.rest(10);
         cluster
@@ -171,17 +171,17 @@ fn voters_refuse_a_proposal_that_is_stamped_far_ahead() {
 }
 
 #[test]
-fn the_highest_stamp_that_is_taken_can_be_overwritten() {
+fn the_highest_timestamp_that_is_taken_can_be_overwritten() {
     let (mut cluster, nodes @ [first, _, forger]) = founded([0; 3]);
-    for time_ms in [STAMP_CEILING_MS + BEGIN_MS, u64::MAX] {
-        let [gossip, _, _] = cluster.carriers(forger, first, &stamped(time_ms, forger));
+    for time_ms in [TIMESTAMP_CEILING_MS + BEGIN_MS, u64::MAX] {
+        let [gossip, _, _] = cluster.carriers(forger, first, &timestamped(time_ms, forger));
         cluster.forge(forger, first, gossip);
     }
     cluster.rest(5);
     cluster.command(first, create_bucket(BUCKET, "photos"));
     let expected = Latest::new(
         Timestamp {
-            time_ms: STAMP_CEILING_MS + BEGIN_MS + 1,
+            time_ms: TIMESTAMP_CEILING_MS + BEGIN_MS + 1,
             node: first,
         },
         Some(BUCKET),

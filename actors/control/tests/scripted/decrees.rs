@@ -409,7 +409,7 @@ fn the_voters_complete_an_abandoned_proposal_one_after_the_other() {
 fn a_voter_promises_only_after_it_has_agreed_with_a_majority_and_leaves_a_trace_with_its_peers() {
     let mut voter = Voter::load(&with_versions(&[&[1, 2, 3, 4]]), 1);
     assert_eq!(voter.agree(1).receive(1, prepare(2)).told("Promise"), []);
-    let trace = |voter: &Voter| voter.state().incarnations[&node(ME)].stamp();
+    let trace = |voter: &Voter| voter.state().incarnations[&node(ME)].timestamp();
     let before = trace(&voter);
     voter.agree(2).receive(1, prepare(2));
     assert_eq!(

@@ -1,12 +1,12 @@
-//! A hybrid logical clock that follows the cluster time, so that every stamp can be exceeded by a
-//! later one.
+//! A hybrid logical clock that follows the cluster time, so that every timestamp can be exceeded by
+//! a later one.
 //!
 //! The cluster time is the [`majority_time`] of the voters' clocks, as their messages report them.
 //! Three rules use it:
 //!
-//! 1. A node whose clock is far from it stamps by the cluster time.
-//! 2. Voters refuse a proposal that is stamped far ahead of it.
-//! 3. No node accepts a stamp above a ceiling that rises with it. The ceiling is beyond every
+//! 1. A node whose clock is far from it takes its timestamps from the cluster time.
+//! 2. Voters refuse a proposal that is timestamped far ahead of it.
+//! 3. No node accepts a timestamp above a ceiling that rises with it. The ceiling is beyond every
 //!    clock, because rows that were decided while most clocks were wrong must still reach every
 //!    node.
 
@@ -18,18 +18,18 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterTime, majority_time};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    CLOCK_OFF_MS, CLOCK_PULL_MAX_MS, STAMP_AHEAD_MS_MAX, STAMP_CEILING_MS, WALL_MS_MAX,
+    CLOCK_OFF_MS, CLOCK_PULL_MAX_MS, TIMESTAMP_AHEAD_MS_MAX, TIMESTAMP_CEILING_MS, WALL_MS_MAX,
 };
 
-/// One node's source of stamps. In every method `state` is the node's durable state, which names
-/// the voters.
+/// One node's source of timestamps. In every method `state` is the node's durable state, which
+/// names the voters.
 #[derive(Debug)]
 pub(super) struct HybridClock {
     node: NodeId,
     /// The node's wall clock at the current step.
     wall: WallMs,
     is_time_known: bool,
-    /// The time of the newest stamp that was made or seen.
+    /// The time of the newest timestamp that was made or seen.
     clock_ms: u64,
     /// The time in the last proposal's ballot. Unlike `clock_ms`, it never steps back while the
     /// node runs.
@@ -39,7 +39,7 @@ pub(super) struct HybridClock {
 }
 
 impl HybridClock {
-    /// A clock that continues after the newest persisted stamp.
+    /// A clock that continues after the newest persisted timestamp.
     pub(super) fn new(node: NodeId, newest_ms: u64) -> HybridClock {
         HybridClock {
             node,
@@ -56,7 +56,7 @@ impl HybridClock {
         self.is_time_known = now.current().is_ok();
     }
 
-    /// If not, the stamps of this step may be far too early.
+    /// If not, the timestamps of this step may be far too early.
     pub(super) fn is_time_known(&self) -> bool {
         self.is_time_known
     }
@@ -65,7 +65,7 @@ impl HybridClock {
         self.wall
     }
 
-    /// Advances the clock to the time of a stamp that became durable.
+    /// Advances the clock to the time of a timestamp that became durable.
     pub(super) fn observe(&mut self, time_ms: u64) {
         self.clock_ms = self.clock_ms.max(time_ms);
     }
@@ -78,9 +78,9 @@ impl HybridClock {
         self.peer_clocks_ms.remove(&peer);
     }
 
-    /// A stamp above those seen so far, as long as that is near the cluster time. A register that
-    /// is further ahead is still overwritten: see [`Latest::after`](super::Latest::after).
-    pub(super) fn next_stamp(&mut self, state: &ControlState) -> Timestamp {
+    /// A timestamp above those seen so far, as long as that is near the cluster time. A register
+    /// that is further ahead is still overwritten: see [`Latest::after`](super::Latest::after).
+    pub(super) fn next_timestamp(&mut self, state: &ControlState) -> Timestamp {
         let time_ms = self.time_ms(state);
         self.clock_ms = self
             .clock_ms
@@ -98,31 +98,33 @@ impl HybridClock {
         self.attempt_ms = self
             .attempt_ms
             .wrapping_add(1)
-            .max(self.next_stamp(state).time_ms);
+            .max(self.next_timestamp(state).time_ms);
         (self.attempt_ms & u64::from(u32::MAX)) as u32
     }
 
-    /// Whether `proposer` stamped a decree too far ahead. A decree that another node stamped may
-    /// have been chosen already, so it must not be refused.
-    pub(super) fn is_stamped_ahead(
+    /// Whether `proposer` timestamped a decree too far ahead. A decree that another node
+    /// timestamped may have been chosen already, so it must not be refused.
+    pub(super) fn is_timestamped_ahead(
         &self,
         state: &ControlState,
         proposer: NodeId,
         decree: &Decree,
     ) -> bool {
         let proposed = ControlState::from_peer(&decree.rows);
-        let own = proposed.stamps().filter(|stamp| stamp.node == proposer);
+        let own = proposed
+            .timestamps()
+            .filter(|timestamp| timestamp.node == proposer);
         let earliest_ms = own
-            .map(|stamp| stamp.time_ms.saturating_sub(STAMP_AHEAD_MS_MAX))
+            .map(|timestamp| timestamp.time_ms.saturating_sub(TIMESTAMP_AHEAD_MS_MAX))
             .max()
             .unwrap_or(0);
         earliest_ms > self.wall.0.max(self.time_ms(state)) && earliest_ms > state.newest_ms()
     }
 
-    /// Whether later changes can be stamped above everything in `offered`.
+    /// Whether later changes can be timestamped above everything in `offered`.
     pub(super) fn can_overwrite(&self, state: &ControlState, offered: &ControlState) -> bool {
         let newest_ms = offered.newest_ms();
-        newest_ms <= STAMP_CEILING_MS || newest_ms <= STAMP_CEILING_MS + self.time_ms(state)
+        newest_ms <= TIMESTAMP_CEILING_MS || newest_ms <= TIMESTAMP_CEILING_MS + self.time_ms(state)
     }
 
     /// This node's clock, or the cluster time if that is known and far from it. At most
