@@ -1,4 +1,4 @@
-//! Seen markers: a range poller's position in a shard's history.
+//! Seen markers: how far a range poller has come in a shard's history.
 
 use super::seal::{Binding, MarkerKeys, SealError, SealPurpose, TokenKey, open};
 use super::stamp::{HistoryStamp, STAMPED};
@@ -8,15 +8,15 @@ use troupe_base::limits::MARKER_BYTES_MAX;
 
 /// The changes of a partition that a reader has seen.
 ///
-/// A pair `(writer, position)` means that the reader has seen every change up to `position` at the
-/// replica that owns `writer`, both its own writes and merged ones. A marker therefore has one pair
-/// for each contributing replica, regardless of the number of items and epochs. A replica that does
-/// not find the writer id in its history treats nothing as seen: the reader may get duplicates, but
-/// misses nothing.
+/// A pair `(writer, serial_number)` means that the reader has seen every change up to
+/// `serial_number` at the replica that owns `writer`, both its own writes and merged ones. A marker
+/// therefore has one pair for each contributing replica, regardless of the number of items and
+/// epochs. A replica that does not find the writer id in its history treats nothing as seen: the
+/// reader may get duplicates, but misses nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenMarker {
     /// The pairs, in any order. Two of them may hold the time of issue and a flag instead of a
-    /// position. The pairs of a [`HistoryStamp`] may follow.
+    /// serial number. The pairs of a [`HistoryStamp`] may follow.
     pub seen: Vec<(WriterId, u64)>,
 }
 
@@ -27,21 +27,21 @@ const ISSUED: WriterId = WriterId(u64::from_be_bytes(*b"issued!!"));
 const LASTING: WriterId = WriterId(u64::from_be_bytes(*b"lasting!"));
 
 impl SeenMarker {
-    /// The same positions, with the time at which the read that found them began.
+    /// The same serial numbers, with the time at which the read that found them began.
     #[must_use]
     pub fn issued_at(&self, time: WallMs) -> SeenMarker {
         let stamp = self.seen[self.stamp_start()..].iter().copied();
         SeenMarker {
             seen: self
-                .positions()
+                .serial_numbers()
                 .chain([(ISSUED, time.0)])
                 .chain(stamp)
                 .collect(),
         }
     }
 
-    /// The time of issue, if the marker has one. Positions cannot tell it, because those of a quiet
-    /// shard stand still.
+    /// The time of issue, if the marker has one. Serial numbers cannot tell it, because those of a
+    /// quiet shard stand still.
     pub fn issued(&self) -> Option<WallMs> {
         self.seen
             .iter()
@@ -80,7 +80,7 @@ impl SeenMarker {
     }
 
     /// The pairs of replicas.
-    pub fn positions(&self) -> impl Iterator<Item = (WriterId, u64)> {
+    pub fn serial_numbers(&self) -> impl Iterator<Item = (WriterId, u64)> {
         self.seen[..self.stamp_start()]
             .iter()
             .copied()

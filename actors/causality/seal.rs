@@ -18,8 +18,8 @@ use troupe_base::ids::{PartitionHash, WriterId};
 /// short-input PRF", INDOCRYPT 2012). A forger's only oracle is this server, and a forgery takes
 /// about 2^63 requests. A listing seals every item, and an HMAC was a third of its cost.
 ///
-/// The pairs of a marker are then encrypted, because its positions are the times of writes to other
-/// partitions. The MAC serves as the nonce (SIV: Rogaway, Shrimpton, "Deterministic
+/// The pairs of a marker are then encrypted, because its serial numbers are the times of writes to
+/// other partitions. The MAC serves as the nonce (SIV: Rogaway, Shrimpton, "Deterministic
 /// Authenticated-Encryption", EUROCRYPT 2006).
 #[derive(Clone)]
 pub struct TokenKey(Arc<DerivedKeys>);

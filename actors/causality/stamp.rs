@@ -205,14 +205,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_marker_carries_a_stamp_beside_its_positions(
+        fn a_marker_carries_a_stamp_beside_its_serial_numbers(
             read in frontier(), idle_since in prop::option::of(frontier()), issued in 0..LOW_48_BITS,
         ) {
             let stamp = HistoryStamp { read, idle_since, issued: WallMs(issued) };
             let plain = SeenMarker { seen: vec![(WriterId(1), 2)] };
 
             let mut marker = plain.stamped(&stamp).issued_at(WallMs(3));
-            prop_assert_eq!(marker.positions().count(), 1);
+            prop_assert_eq!(marker.serial_numbers().count(), 1);
             prop_assert_eq!(marker.take_stamp(), Some(stamp));
             prop_assert_eq!(marker, plain.issued_at(WallMs(3)));
         }

@@ -13,7 +13,7 @@ use troupe_base::limits::{
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
 use troupe_shard::{Completeness, Moment, Register, ReplicaStatus, StoredShards, View};
 use troupe_store::{
-    Epoch, Position, ShardMeta, ShardState, Store, StoreError, StoreSnapshot, Write,
+    Epoch, SerialNumber, ShardMeta, ShardState, Store, StoreError, StoreSnapshot, Write,
 };
 use troupe_test_kit::store::{MemoryStore, memory_store};
 
@@ -66,11 +66,11 @@ impl StoredShards for Shelf {
 }
 
 impl Shelf {
-    /// The shard has announced that it collects tombstones up to position 10.
+    /// The shard has announced that it collects tombstones up to serial number 10.
     fn new() -> Shelf {
         let store = memory_store(Epoch(1));
         let meta = ShardMeta {
-            collected_upto: Position(10),
+            collected_upto: SerialNumber(10),
             ..ShardMeta::new(Epoch(1), vec![WRITER], 0)
         };
         Store::commit(
@@ -85,8 +85,8 @@ impl Shelf {
         Shelf(store)
     }
 
-    /// Stores `count` items that changed at `position`, under keys that begin with it.
-    fn add(&self, partition: &Partition, position: u64, count: usize, value: Value<'_>) {
+    /// Stores `count` items that changed at `serial_number`, under keys that begin with it.
+    fn add(&self, partition: &Partition, serial_number: u64, count: usize, value: Value<'_>) {
         let mut item = Item::empty();
         item.write(
             Dot {
@@ -97,11 +97,11 @@ impl Shelf {
             value,
         );
         let put = |number| {
-            let key = SortKey::new(&format!("{position:02}/{number:04}")).unwrap();
+            let key = SortKey::new(&format!("{serial_number:02}/{number:04}")).unwrap();
             Write::put_item(
                 partition.clone(),
                 key,
-                Position(position),
+                SerialNumber(serial_number),
                 &Item::empty(),
                 &item,
             )
@@ -111,10 +111,10 @@ impl Shelf {
             .unwrap();
     }
 
-    /// For each page of a sweep up to position 20: how many rows it removes and keeps, and the next
-    /// horizon.
+    /// For each page of a sweep up to serial number 20: how many rows it removes and keeps, and the
+    /// next horizon.
     fn sweep(&self) -> Vec<(usize, u64, u64)> {
-        let mut sweep = Sweep::new(self, shard(), Position(20)).unwrap();
+        let mut sweep = Sweep::new(self, shard(), SerialNumber(20)).unwrap();
         let mut pages = Vec::new();
         while pages.len() < 9 {
             let page = sweep.next_page(self).unwrap();
@@ -181,13 +181,13 @@ fn a_sweep_removes_the_tombstones_that_were_announced_and_announces_the_next() {
 }
 
 #[test]
-fn a_position_that_is_years_ahead_is_old_a_delay_after_it_was_seen() {
+fn a_serial_number_that_is_years_ahead_is_old_a_delay_after_it_was_seen() {
     let start = troupe_base::clock::monotonic_now();
     let at = |hours| start + std::time::Duration::from_hours(hours);
     let mut ages = TombstoneAges::default();
     let mut sweep = |hour: u64| {
         let upto = ages.old_upto(at(hour));
-        ages.note(Position(1000 + hour), at(hour + 24));
+        ages.note(SerialNumber(1000 + hour), at(hour + 24));
         upto.0
     };
     assert_eq!(

@@ -52,7 +52,7 @@ impl<'s, V: Snapshot> BatchLookup<'s, V> {
         }
     }
 
-    /// Reads an item with the position of its last change.
+    /// Reads an item with the serial number of its last change.
     pub(super) fn row(&mut self, key: &ItemKey) -> Result<Option<StoredItem<'s>>, StoreError> {
         if let Some(gap) = self.gap.as_mut().filter(|gap| gap.holds(key)) {
             gap.has_helped = true;
@@ -100,7 +100,7 @@ mod tests {
     use std::collections::BTreeSet;
     use troupe_base::ids::{BucketId, Partition, PartitionKey, WriterId};
     use troupe_causality::{Context, Dot, Item, Value};
-    use troupe_store::{Epoch, Position, Store, Write};
+    use troupe_store::{Epoch, SerialNumber, Store, Write};
     use troupe_test_kit::store::memory_store;
 
     fn partition(name: u8) -> Partition {
@@ -121,7 +121,7 @@ mod tests {
         Write::put_item(
             partition(of),
             sort_key,
-            Position(dot.time),
+            SerialNumber(dot.time),
             &Item::empty(),
             &item,
         )

@@ -309,7 +309,7 @@ mod tests {
     use futures_util::FutureExt;
     use troupe_base::ids::{Partition, WriterId};
     use troupe_causality::{Context, Dot, Item, Value};
-    use troupe_store::Position;
+    use troupe_store::SerialNumber;
 
     const WATCHED: BucketId = BucketId([1; 32]);
 
@@ -327,7 +327,7 @@ mod tests {
         Write::put_item(
             partition,
             SortKey::new("s").unwrap(),
-            Position(1),
+            SerialNumber(1),
             &Item::empty(),
             &item,
         )
@@ -381,7 +381,7 @@ mod tests {
             Write::put_item(
                 partition,
                 SortKey::new("s").unwrap(),
-                Position(2),
+                SerialNumber(2),
                 &old,
                 &Item::empty(),
             )

@@ -4,7 +4,7 @@ use super::dots::Dots;
 use std::collections::{BTreeSet, VecDeque};
 use troupe_base::ids::{ItemKey, PartitionHash, SortKey, WriterId};
 use troupe_causality::{Dot, SeenMarker};
-use troupe_store::Position;
+use troupe_store::SerialNumber;
 use troupe_store::range::KeyRange;
 
 /// The answer to "what changed since this marker?".
@@ -34,33 +34,33 @@ pub enum Since {
 /// a merge may bring dots that are older than the marker, or bring none and only remove values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unseen {
-    /// The reader has seen everything up to this position.
-    after: Position,
+    /// The reader has seen everything up to this serial number.
+    after: SerialNumber,
 }
 
 impl Unseen {
     /// For a reader that has seen everything up to `after`.
     #[cfg(test)]
-    pub(super) fn after(after: Position) -> Unseen {
+    pub(super) fn after(after: SerialNumber) -> Unseen {
         Unseen { after }
     }
 
     /// Whether the reader has not seen the row of this replica that changed at `changed`.
-    pub fn is_unseen(self, changed: Position) -> bool {
+    pub fn is_unseen(self, changed: SerialNumber) -> bool {
         changed > self.after
     }
 }
 
 /// The latest commits of a shard. They spare a reader that keeps up a scan of its range.
 ///
-/// Positions ascend as long as the shard is open, whichever of its writer ids mints.
+/// Serial numbers ascend as long as the shard is open, whichever of its writer ids mints.
 #[derive(Clone, Debug)]
 pub(super) struct RecentChanges {
-    /// Every commit above this position is in `changes`.
+    /// Every commit above this serial number is in `changes`.
     floor: u64,
-    /// Ascending by position.
+    /// Ascending by serial number.
     changes: VecDeque<(u64, ItemKey)>,
-    /// The newest committed position.
+    /// The newest committed serial number.
     committed: Option<Dot>,
     changes_max: usize,
 }
@@ -99,7 +99,7 @@ impl RecentChanges {
         marker: &SeenMarker,
     ) -> Changes {
         // A marker that names a writer id no longer in the history would not be recognised.
-        // Positions continue under the newest writer id.
+        // Serial numbers continue under the newest writer id.
         let named = |dot: &Dot| match dots.end_of(dot.writer) {
             Some(_) => (dot.writer, dot.time),
             None => (dots.writer(), dot.time),
@@ -109,11 +109,11 @@ impl RecentChanges {
         };
 
         // Only this replica's writer ids count, each as far as its history goes here.
-        let position = |(writer, time): (WriterId, u64)| {
+        let serial_number = |(writer, time): (WriterId, u64)| {
             let end = dots.end_of(writer)?;
             Some(time.min(end))
         };
-        let Some(after) = marker.positions().filter_map(position).max() else {
+        let Some(after) = marker.serial_numbers().filter_map(serial_number).max() else {
             return Changes {
                 marker: reach,
                 since: Since::Everything,
@@ -130,7 +130,7 @@ impl RecentChanges {
             marker: reach,
             since,
             unseen: Some(Unseen {
-                after: Position(after),
+                after: SerialNumber(after),
             }),
         }
     }
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_continues_under_the_newest_writer_once_its_own_has_left_the_history() {
+    fn a_serial_number_continues_under_the_newest_writer_once_its_own_has_left_the_history() {
         let recent = RecentChanges::new(
             Some(Dot {
                 writer: WriterId(1),
@@ -184,6 +184,11 @@ mod tests {
             )
         };
         let marker = since(&SeenMarker::default()).marker;
-        assert_eq!(since(&marker).unseen, Some(Unseen { after: Position(5) }));
+        assert_eq!(
+            since(&marker).unseen,
+            Some(Unseen {
+                after: SerialNumber(5)
+            })
+        );
     }
 }

@@ -41,7 +41,7 @@ use troupe_store::committer::PersistError;
 use troupe_store::range::KeyRange;
 use troupe_store::schedule::ScheduleKey;
 use troupe_store::totals::Growth;
-use troupe_store::{Epoch, Position, ShardMeta, ShardState, StoreError, StoredItem, Write};
+use troupe_store::{Epoch, SerialNumber, ShardMeta, ShardState, StoreError, StoredItem, Write};
 
 /// The bounds of a shard. An operator may set the first two. Tests lower them all.
 #[derive(Clone, Copy, Debug)]
@@ -79,14 +79,14 @@ impl Default for ShardLimits {
 /// if the item has no row.
 pub type ReadItem<'r, 's> = &'r mut dyn FnMut(&ItemKey) -> Result<Option<Item<'s>>, StoreError>;
 
-/// Like [`ReadItem`], with the position of the item's last change at this replica.
+/// Like [`ReadItem`], with the serial number of the item's last change at this replica.
 pub type ReadRow<'r, 's> =
     &'r mut dyn FnMut(&ItemKey) -> Result<Option<StoredItem<'s>>, StoreError>;
 
 /// Why rows are removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Removal {
-    /// Tombstone collection: [`may_collect`] holds for them, up to the position of the last
+    /// Tombstone collection: [`may_collect`] holds for them, up to the serial number of the last
     /// [`Event::AllowCollection`].
     Collected,
     /// No live layout version gives the shard to this node. Valid only while the shard is
@@ -113,7 +113,7 @@ pub struct Staged {
     item_versions: Box<[WrittenVersion]>,
     /// The collection horizon that a merge implies, because another replica has already collected
     /// tombstones.
-    collected_upto: Position,
+    collected_upto: SerialNumber,
     /// The register to store, and whether it grows the store.
     register: Option<Box<(Register, bool)>>,
     /// Whether a sole replica accepts and stores a proposal in it.
@@ -184,7 +184,7 @@ impl ShardCore {
         let dots = Dots::open(shard, meta.as_ref(), epoch, limits, seed);
         let (stored, state, collected_upto) = match meta {
             Some(meta) => (meta.clock, meta.state, meta.collected_upto),
-            None => (Context::empty(), ShardState::Live, Position(0)),
+            None => (Context::empty(), ShardState::Live, SerialNumber(0)),
         };
         let clock = ShardClock::open(
             stored,
@@ -427,7 +427,7 @@ impl ShardCore {
         cause(&mut self.completeness);
         // Range polls will see the rows that anti-entropy brings back, but not the tombstones that
         // were collected by then.
-        self.horizon.raise(Position(self.dots.newest_time()));
+        self.horizon.raise(SerialNumber(self.dots.newest_time()));
     }
 
     fn retire_writer(&mut self) {
@@ -719,13 +719,13 @@ impl ShardCore {
                 continue;
             }
 
-            let changed = self.dots.mint_position(now);
+            let changed = self.dots.mint_serial_number(now);
             let partition = partition.clone();
             let sort_key = sort_key.clone();
             let put = Write::put_item(
                 partition,
                 sort_key,
-                Position(changed.time),
+                SerialNumber(changed.time),
                 &old.item,
                 &Item::empty(),
             );
@@ -787,11 +787,11 @@ impl ShardCore {
 
             staged.batch.bytes += row_bytes(partition, &key.sort_key, &new);
             self.admit_bytes(staged.batch.bytes)?;
-            let changed = self.dots.mint_position(now);
+            let changed = self.dots.mint_serial_number(now);
             let mut put = Write::put_item(
                 partition.clone(),
                 key.sort_key.clone(),
-                Position(changed.time),
+                SerialNumber(changed.time),
                 &old,
                 &new,
             );
@@ -882,10 +882,10 @@ impl ShardCore {
             };
 
             let mut new = old.clone();
-            let mut changed = Position::default();
+            let mut changed = SerialNumber::default();
             for &(at, write) in item_writes {
                 let dot = self.apply_write(now, expiry_time, &mut new, write)?;
-                changed = Position(dot.time);
+                changed = SerialNumber(dot.time);
                 if let Some(staged) = &mut staged {
                     staged.batch.dots.push((dot, key.clone()));
                     if let Some(item_version) = staged.item_versions.get_mut(at) {
@@ -981,7 +981,7 @@ impl ShardCore {
             let old = match &uncommitted {
                 // An uncommitted item counts as changed just now.
                 Some(encoded) => StoredItem {
-                    changed: Position(self.dots.newest_time()),
+                    changed: SerialNumber(self.dots.newest_time()),
                     item: decode_uncommitted(encoded),
                 },
                 None => match read(&key) {
@@ -1066,7 +1066,7 @@ impl ShardCore {
     ) -> Result<(), WriteError> {
         staged.batch.bytes += row_bytes(&state.partition, &state.sort_key, new);
         self.admit_bytes(staged.batch.bytes)?;
-        let changed = self.dots.mint_position(now);
+        let changed = self.dots.mint_serial_number(now);
         staged
             .batch
             .writers
@@ -1078,7 +1078,7 @@ impl ShardCore {
             let deleted_at = if old.item.is_tombstone() {
                 old.changed
             } else {
-                Position(changed.time)
+                SerialNumber(changed.time)
             };
             staged.collected_upto = staged.collected_upto.max(deleted_at);
         }
@@ -1088,7 +1088,13 @@ impl ShardCore {
 
         let partition = state.partition.clone();
         let sort_key = state.sort_key.clone();
-        let put = Write::put_item(partition, sort_key, Position(changed.time), &old.item, new);
+        let put = Write::put_item(
+            partition,
+            sort_key,
+            SerialNumber(changed.time),
+            &old.item,
+            new,
+        );
         staged.writes.push(put);
         staged.batch.dots.push((changed, key));
         Ok(())
@@ -1138,7 +1144,7 @@ impl ShardCore {
             states: States::default(),
             after: None,
             item_versions: Box::default(),
-            collected_upto: Position(0),
+            collected_upto: SerialNumber(0),
             register: None,
             chooses_proposal: false,
             batch: InFlightBatch::new(None, self.fence, Quorum::new(self.node, self.shard, layout)),

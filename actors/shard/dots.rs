@@ -7,7 +7,7 @@ use troupe_base::ids::{ShardIndex, WriterId};
 use troupe_base::limits::WATERMARK_STEP_MS;
 use troupe_base::mutation;
 use troupe_causality::{Context, Dot, Item};
-use troupe_store::{Epoch, Position, ShardMeta, ShardState};
+use troupe_store::{Epoch, SerialNumber, ShardMeta, ShardState};
 
 /// A shard's source of times, and the writer ids that it has minted under.
 ///
@@ -87,9 +87,9 @@ impl Dots {
         })
     }
 
-    /// The highest position of `writer` that the rows may have; `None` if this replica does not
-    /// remember minting under it. The rows are a prefix of its history, which a restored image cuts
-    /// off at its watermark.
+    /// The highest serial number of `writer` that the rows may have; `None` if this replica does
+    /// not remember minting under it. The rows are a prefix of its history, which a restored image
+    /// cuts off at its watermark.
     pub(super) fn end_of(&self, writer: WriterId) -> Option<u64> {
         let at = self.writers.iter().rposition(|known| *known == writer)?;
         Some(self.ends.get(at).copied().unwrap_or(u64::MAX))
@@ -129,9 +129,9 @@ impl Dots {
         }
     }
 
-    /// The position of a change that has no dot of its own, such as a merge. It names the current
-    /// writer id, which mints no dot at that time.
-    pub(super) fn mint_position(&mut self, now: WallMs) -> Dot {
+    /// The serial number of a change that has no dot of its own, such as a merge. It names the
+    /// current writer id, which mints no dot at that time.
+    pub(super) fn mint_serial_number(&mut self, now: WallMs) -> Dot {
         self.newest = self.newest.saturating_add(1).max(now.0);
         Dot {
             writer: self.writer(),
@@ -163,7 +163,7 @@ impl Dots {
         &mut self,
         clock: Context,
         state: ShardState,
-        collected_upto: Position,
+        collected_upto: SerialNumber,
     ) -> ShardMeta {
         if self.newest > self.watermark {
             self.watermark = self.newest.saturating_add(WATERMARK_STEP_MS);

@@ -7,7 +7,7 @@ use troupe_base::ids::{NodeId, WriterId};
 use troupe_causality::Context;
 use troupe_control::layout::ReplicaSet;
 use troupe_store::committer::PersistError;
-use troupe_store::{Position, Write};
+use troupe_store::{SerialNumber, Write};
 
 /// An input of [`super::ShardCore::step`].
 #[derive(Clone, Debug)]
@@ -58,8 +58,8 @@ pub enum Event {
     /// A pass of tombstone collection has ended. The next pass may remove more
     /// ([`super::Removal::Collected`]).
     AllowCollection {
-        /// Tombstones that this replica stored up to this position may be collected.
-        upto: Position,
+        /// Tombstones that this replica stored up to this serial number may be collected.
+        upto: SerialNumber,
         /// Whether no other node holds the shard in any live layout version.
         is_sole_replica: bool,
     },

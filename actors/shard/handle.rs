@@ -46,7 +46,7 @@ use troupe_store::schedule::ScheduleKey;
 use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
 use troupe_store::{
-    FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot, outcomes,
+    FailureCause, SerialNumber, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot, outcomes,
     prefetch_writes,
 };
 use troupe_transport::{Peers, wait_for_peers};
@@ -221,8 +221,8 @@ impl ShardsInner {
         let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
             Err(error @ StoreError::Corrupt { .. }) => {
                 log::error!("{error}: the shard is compared with its other replicas");
-                // Above every position that the shard can have used. Positions may run ahead of
-                // the wall clock.
+                // Above every serial number that the shard can have used. Serial numbers may run
+                // ahead of the wall clock.
                 let watermark = self.time.now().estimate.0 + WATERMARK_STEP_MS;
                 let meta = ShardMeta::new(store.epoch(), Vec::new(), watermark);
                 (Some(meta), true)
@@ -1115,7 +1115,7 @@ impl Shards {
     pub async fn allow_collection(
         &self,
         shard: ShardIndex,
-        upto: Position,
+        upto: SerialNumber,
         is_sole_replica: bool,
     ) -> Result<(), PollError> {
         self.notify(

@@ -119,7 +119,7 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
 mod tests {
     use super::*;
     use troupe_causality::{Context, Dot, Value};
-    use troupe_store::{Epoch, Position, Write};
+    use troupe_store::{Epoch, SerialNumber, Write};
     use troupe_test_kit::model::{Model, commit, key, partition};
     use troupe_test_kit::store::memory_store;
 
@@ -149,7 +149,13 @@ mod tests {
                 model.put("p", "a", Some(b"v")),
                 model.put("p", "b", None),
                 model.put("p", "c", Some(b"v")),
-                Write::put_item(partition("p"), taken, Position(9), &Item::empty(), &decided),
+                Write::put_item(
+                    partition("p"),
+                    taken,
+                    SerialNumber(9),
+                    &Item::empty(),
+                    &decided,
+                ),
             ],
         );
 

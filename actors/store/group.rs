@@ -230,7 +230,7 @@ impl<'w> CommitGroup<'w> {
 mod tests {
     use super::*;
     use crate::partition::CountersDelta;
-    use crate::{Epoch, ItemRow, Position};
+    use crate::{Epoch, ItemRow, SerialNumber};
     use troupe_base::ids::{BucketId, PartitionKey, WriterId};
     use troupe_causality::{Context, Dot, Item, Value};
 
@@ -247,7 +247,7 @@ mod tests {
             &Context::empty(),
             Value::Bytes(value.into()),
         );
-        let row = ItemRow::new(partition.hash, &sort_key, Position(1), &item);
+        let row = ItemRow::new(partition.hash, &sort_key, SerialNumber(1), &item);
         let counters = CountersDelta {
             bytes,
             ..CountersDelta::default()

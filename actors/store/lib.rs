@@ -56,15 +56,15 @@ use troupe_base::ids::{
 };
 use troupe_causality::{Context, Expiry, Item};
 
-/// A position in the order in which a shard's items changed on this node. It is local: it is
+/// Numbers the changes of a shard's items on this node, in ascending order. It is local: it is
 /// neither replicated nor part of a digest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub struct Position(pub u64);
+pub struct SerialNumber(pub u64);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StoredItem<'s> {
-    /// The position of its last change on this node.
-    pub changed: Position,
+    /// The serial number of its last change on this node.
+    pub changed: SerialNumber,
     /// Its state.
     pub item: Item<'s>,
 }
@@ -101,8 +101,8 @@ pub struct ShardMeta {
     /// stored here when this row was written.
     pub clock: Context,
     pub state: ShardState,
-    /// Tombstones up to this position may have been collected.
-    pub collected_upto: Position,
+    /// Tombstones up to this serial number may have been collected.
+    pub collected_upto: SerialNumber,
 }
 
 impl ShardMeta {
@@ -118,7 +118,7 @@ impl ShardMeta {
             watermark,
             clock,
             state,
-            collected_upto: Position(0),
+            collected_upto: SerialNumber(0),
         }
     }
 }
@@ -210,12 +210,12 @@ pub enum Write {
 }
 
 impl Write {
-    /// The write that changes an item from `old` to `new` at position `changed`. If `new` is empty,
-    /// the row is removed. The new state is copied once, here.
+    /// The write that changes an item from `old` to `new` at serial number `changed`. If `new` is
+    /// empty, the row is removed. The new state is copied once, here.
     pub fn put_item(
         partition: Partition,
         sort_key: SortKey,
-        changed: Position,
+        changed: SerialNumber,
         old: &Item<'_>,
         new: &Item<'_>,
     ) -> Write {
@@ -409,7 +409,7 @@ pub trait Snapshot {
         Ok(self.stored_item(key)?.map(|stored| stored.item))
     }
 
-    /// One item with the position of its last change; `None` if it has no row.
+    /// One item with the serial number of its last change; `None` if it has no row.
     fn stored_item(&self, key: &ItemKey) -> Result<Option<StoredItem<'_>>, StoreError>;
 
     /// Visits a partition's items in `range`, in its direction, until `visit` breaks. Items borrow

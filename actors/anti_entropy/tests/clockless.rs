@@ -11,7 +11,7 @@ use troupe_shard::{LossCount, Moment, ReplicaStatus, View};
 use troupe_store::rows::{Keyspace, RowChange};
 use troupe_store::segments::Segment;
 use troupe_store::tree::Tree;
-use troupe_store::{Epoch, Position, ShardState, Store, StoreError, StoreSnapshot, Write};
+use troupe_store::{Epoch, SerialNumber, ShardState, Store, StoreError, StoreSnapshot, Write};
 use troupe_test_kit::model::{Model, commit, key};
 use troupe_test_kit::store::{MemoryStore, memory_store};
 
@@ -120,7 +120,7 @@ fn a_clockless_replica_reports_other_digests_that_still_add_up() {
         Write::put_item(
             partition.clone(),
             sort_key,
-            Position(1),
+            SerialNumber(1),
             &Item::empty(),
             &item,
         )

@@ -7,7 +7,7 @@ use crate::core::AntiEntropyCore;
 use crate::event::Event;
 use troupe_causality::Context;
 use troupe_shard::{Completeness, Transition, may_collect};
-use troupe_store::{Position, ShardState};
+use troupe_store::{SerialNumber, ShardState};
 
 impl World {
     /// Crashes a node and restarts it after `down_ms`. `disk`, if given, replaces its disk.
@@ -75,9 +75,9 @@ impl World {
         if self.status(node).state == ShardState::Dropping {
             return;
         }
-        let upto = Position(self.now_ms.saturating_sub(DELAY_MS));
+        let upto = SerialNumber(self.now_ms.saturating_sub(DELAY_MS));
         let may_go = |row: &Row, clock: &Context| {
-            may_collect(&row.item, Position(row.changed_ms), upto, clock)
+            may_collect(&row.item, SerialNumber(row.changed_ms), upto, clock)
         };
         self.nodes[node].replica.collect_tombstones(may_go);
     }

@@ -9,18 +9,18 @@ use troupe_shard::StoredShards;
 use troupe_shard::may_collect;
 use troupe_store::range::KeyRange;
 use troupe_store::segments::SegmentSet;
-use troupe_store::{Position, Snapshot, StoreError};
+use troupe_store::{SerialNumber, Snapshot, StoreError};
 
 /// The result of one step of a [`Sweep`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SweepPage {
-    /// The newest position of any tombstone.
-    pub newest: Position,
+    /// The newest serial number of any tombstone.
+    pub newest: SerialNumber,
     /// Rows to remove now.
     pub rows: Vec<(Partition, SortKey)>,
-    /// The newest position among the tombstones that the next pass may collect; zero if there are
-    /// none.
-    pub next: Position,
+    /// The newest serial number among the tombstones that the next pass may collect; zero if there
+    /// are none.
+    pub next: SerialNumber,
     /// The number of tombstone rows that may not be collected yet.
     pub kept: u64,
     /// The newest time of a conditional write in the old tombstones among those; zero if this
@@ -30,27 +30,27 @@ pub(crate) struct SweepPage {
     pub is_last: bool,
 }
 
-/// Tells which of a shard's tombstones are old without trusting their positions, which stay ahead
-/// after a wrong clock.
+/// Tells which of a shard's tombstones are old without trusting their serial numbers, which stay
+/// ahead after a wrong clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TombstoneAges {
-    old_upto: Position,
-    /// A position that the shard has reached, and the monotonic time at which it is old.
-    aging: Option<(Position, Instant)>,
+    old_upto: SerialNumber,
+    /// A serial number that the shard has reached, and the monotonic time at which it is old.
+    aging: Option<(SerialNumber, Instant)>,
 }
 
 impl TombstoneAges {
     /// A sweep has found tombstones up to `newest`, so these are old at `old_at`.
-    pub(crate) fn note(&mut self, newest: Position, old_at: Instant) {
+    pub(crate) fn note(&mut self, newest: SerialNumber, old_at: Instant) {
         if newest > self.old_upto {
             self.aging.get_or_insert((newest, old_at));
         }
     }
 
-    /// The position up to which tombstones are old at `now`.
-    pub(crate) fn old_upto(&mut self, now: Instant) -> Position {
-        if let Some((position, _)) = self.aging.take_if(|(_, old_at)| *old_at <= now) {
-            self.old_upto = position;
+    /// The serial number up to which tombstones are old at `now`.
+    pub(crate) fn old_upto(&mut self, now: Instant) -> SerialNumber {
+        if let Some((serial_number, _)) = self.aging.take_if(|(_, old_at)| *old_at <= now) {
+            self.old_upto = serial_number;
         }
         self.old_upto
     }
@@ -60,10 +60,10 @@ impl TombstoneAges {
 #[derive(Clone, Debug)]
 pub(crate) struct Sweep {
     shard: ShardIndex,
-    /// Rows that changed up to this position are collected now; those up to `upto` in the next
+    /// Rows that changed up to this serial number are collected now; those up to `upto` in the next
     /// pass.
-    collectable_upto: Position,
-    upto: Position,
+    collectable_upto: SerialNumber,
+    upto: SerialNumber,
     /// The last partition that was visited.
     after: Option<PartitionHash>,
     /// The current partition and its remaining range.
@@ -75,10 +75,10 @@ impl Sweep {
     pub(crate) fn new(
         shards: &impl StoredShards,
         shard: ShardIndex,
-        upto: Position,
+        upto: SerialNumber,
     ) -> Result<Sweep, StoreError> {
         let meta = shards.store().snapshot()?.shard_meta(shard)?;
-        let announced = meta.map_or(Position(0), |meta| meta.collected_upto);
+        let announced = meta.map_or(SerialNumber(0), |meta| meta.collected_upto);
         Ok(Sweep {
             shard,
             collectable_upto: announced.min(upto),

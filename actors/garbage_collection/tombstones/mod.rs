@@ -1,8 +1,8 @@
 //! Garbage collection of tombstones.
 //!
 //! A pass scans the partitions of a shard that hold tombstones. Collection takes two passes. The
-//! first has the shard record durably up to which position tombstones may be collected, so that it
-//! refuses older seen markers. The next removes the rows.
+//! first has the shard record durably up to which serial number tombstones may be collected, so
+//! that it refuses older seen markers. The next removes the rows.
 
 mod core;
 
@@ -20,7 +20,7 @@ use troupe_base::limits::{
 use troupe_base::process::used_shards;
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::{Removal, Shards};
-use troupe_store::Position;
+use troupe_store::SerialNumber;
 
 /// What the tombstone collector depends on.
 pub struct CollectorParts {
@@ -103,14 +103,14 @@ async fn sweep(
     ages: &mut TombstoneAges,
     progress: &mut CollectionProgress,
 ) -> Result<(), String> {
-    // A tombstone is old by its position, or because a sweep saw it a whole delay ago.
+    // A tombstone is old by its serial number, or because a sweep saw it a whole delay ago.
     let delay_ms = u64::try_from(parts.delay.as_millis()).unwrap_or(u64::MAX);
     let now = parts.shards.time().now().deletes_upto;
-    let by_time = Position(now.0.saturating_sub(delay_ms));
+    let by_time = SerialNumber(now.0.saturating_sub(delay_ms));
     let upto = by_time.max(ages.old_upto(monotonic_now()));
 
-    let mut newest = Position(0);
-    let mut next = Position(0);
+    let mut newest = SerialNumber(0);
+    let mut next = SerialNumber(0);
     let mut sweep = Sweep::new(&parts.shards, shard, upto).map_err(|error| error.to_string())?;
     loop {
         let began = monotonic_now();
@@ -148,7 +148,7 @@ async fn sweep(
 
     // Announce what the next pass may remove. A sole replica has no rounds, so this is also when it
     // closes its ended writer ids.
-    if next > Position(0) || is_sole_replica {
+    if next > SerialNumber(0) || is_sole_replica {
         // An error only means that the shard has stopped.
         let _ = parts
             .shards

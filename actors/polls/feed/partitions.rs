@@ -418,7 +418,7 @@ impl PartitionsFeed {
             if gaps.lost.contains(shard) {
                 watched.owed_reset = Some(ResetReason::Lost);
             } else if gaps.expired.contains(shard) {
-                // The store may have given the marker's positions to other changes.
+                // The store may have given the marker's serial numbers to other changes.
                 watched.position.seen = SeenMarker::default();
                 watched.position.unfinished = None;
                 watched.is_due = true;

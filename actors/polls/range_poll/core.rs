@@ -5,8 +5,8 @@
 //! ```
 //!
 //! For each replica, the response's marker promises that the client has received that replica's
-//! state at the given position, or a newer one. The next poll relies on this and skips items that
-//! did not change there. It follows that:
+//! state at the given serial number, or a newer one. The next poll relies on this and skips items
+//! that did not change there. It follows that:
 //!
 //! * **Items are read at every replica that the marker covers.** A quorum may lack a write that
 //!   another replica has committed and reported. Once all replicas hold that write, the marker

@@ -1,10 +1,10 @@
 //! Seen markers over several replicas: which items are unseen, and what the next marker is.
 //!
-//! A seen marker holds a position for each replica that answered. Each replica lists the rows that
-//! changed since its position, and the union of those keys is read. A changed row is not always
-//! unseen: a lagging replica may have just received a state that the client got from another one.
-//! The client has seen an item if some replica has the merged state in a row that did not change
-//! since that replica's position.
+//! A seen marker holds a serial number for each replica that answered. Each replica lists the rows
+//! that changed since its serial number, and the union of those keys is read. A changed row is not
+//! always unseen: a lagging replica may have just received a state that the client got from another
+//! one. The client has seen an item if some replica has the merged state in a row that did not
+//! change since that replica's serial number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, SortKey, WriterId};
@@ -20,7 +20,7 @@ pub(crate) enum RowsSince {
     Everything,
     /// Exactly these keys changed.
     Recent(BTreeSet<String>),
-    /// The rows must be scanned for their positions.
+    /// The rows must be scanned for their serial numbers.
     Unseen,
 }
 
@@ -118,8 +118,8 @@ pub(crate) fn is_unseen(key: &str, merged_hash: u64, witnesses: &[ReplicaEvidenc
     !witnesses.iter().any(was_seen)
 }
 
-/// The next marker: the positions of the replicas that answered, plus as many of the client's other
-/// pairs as there are silent replicas.
+/// The next marker: the serial numbers of the replicas that answered, plus as many of the client's
+/// other pairs as there are silent replicas.
 pub(crate) fn next_marker(
     seen: &SeenMarker,
     replicas: &[ReplicaChanges],
@@ -131,7 +131,7 @@ pub(crate) fn next_marker(
         .collect();
     let silent = replica_count.saturating_sub(replicas.len());
     let others: Vec<_> = seen
-        .positions()
+        .serial_numbers()
         .filter(|(writer, _)| !pairs.contains_key(writer))
         .take(silent)
         .collect();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_is_unseen_unless_a_replica_had_the_same_state_at_its_position() {
+    fn an_item_is_unseen_unless_a_replica_had_the_same_state_at_its_serial_number() {
         let changed = keys(&["k"], None);
         let unchanged = keys(&[], None);
         let same = BTreeMap::from([("k".to_owned(), 5)]);

@@ -411,7 +411,7 @@ impl ChangePages {
 }
 
 /// Whether a marker was issued while the clocks were ahead. Its holder may then lack values that
-/// were hidden too early, and no position tells which.
+/// were hidden too early, and no serial number tells which.
 pub(crate) fn is_from_the_future(router: &Router, marker: &SeenMarker) -> bool {
     let has_gone_back = |issued| router.shards().time().now().has_gone_back_from(issued);
     marker.issued().is_some_and(has_gone_back)

@@ -182,7 +182,7 @@ pub enum WireSince<'a> {
     Everything,
     /// In these items of the range, ascending, and no other.
     Recent(#[serde(borrow)] Vec<Cow<'a, str>>),
-    /// In the rows of the range whose position is above the marker's.
+    /// In the rows of the range whose serial number is above the marker's.
     Unseen,
     /// A tombstone that the client has not seen was collected.
     Expired,

@@ -76,7 +76,7 @@ pub struct ItemFilter {
     pub with_tombstones: bool,
     /// Only items with several distinct values, a tombstone counting as one.
     pub conflicts_only: bool,
-    /// Only items that changed since a seen marker. Positions are local to a replica, so this
+    /// Only items that changed since a seen marker. Serial numbers are local to a replica, so this
     /// applies to one replica only.
     pub unseen: Option<Unseen>,
 }

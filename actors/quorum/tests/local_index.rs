@@ -6,7 +6,7 @@ use troupe_base::ids::{SortKey, WriterId};
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
 use troupe_store::partition::{PartitionCounters, PartitionState};
 use troupe_store::range::KeyRange;
-use troupe_store::{Epoch, Position, Snapshot, Write};
+use troupe_store::{Epoch, SerialNumber, Snapshot, Write};
 use troupe_test_kit::model::{BUCKET, commit, partition};
 use troupe_test_kit::store::memory_store;
 
@@ -63,7 +63,7 @@ fn a_value_leaves_the_index_when_it_expires_although_its_row_is_unchanged() {
     item.write(dot, &Context::empty(), value);
 
     let key = SortKey::new("s").unwrap();
-    let write = Write::put_item(partition("p"), key, Position(1), &Item::empty(), &item);
+    let write = Write::put_item(partition("p"), key, SerialNumber(1), &Item::empty(), &item);
     let store = memory_store(Epoch(1));
     commit(&store, &[write]);
 

@@ -206,14 +206,14 @@ fn a_merged_item_that_was_seen_is_not_reported_again() {
     assert_eq!(
         replica.keys(&marker),
         ["x", "y", "z"],
-        "their dots are no positions of this replica"
+        "their dots are no serial numbers of this replica"
     );
     replica.merge("k", &theirs(1 << 60));
     assert_eq!(replica.keys(&marker), ["x", "y", "z"], "nothing changed");
 }
 
 #[test]
-fn a_restart_within_an_epoch_keeps_the_position_of_a_marker() {
+fn a_restart_within_an_epoch_keeps_the_serial_number_of_a_marker() {
     let mut replica = Replica::new();
     replica.write("a");
     let marker = replica.marker();
@@ -264,7 +264,7 @@ fn a_marker_counts_in_an_older_image_as_far_as_the_image_reaches() {
     image.merge("b", &theirs(1));
     assert!(
         image.rows["b"].changed.0 <= marker.seen[0].1,
-        "the position was another row's before"
+        "the serial number was another row's before"
     );
     assert_eq!(image.keys(&marker), ["b"]);
     image.restart(3);
@@ -272,7 +272,7 @@ fn a_marker_counts_in_an_older_image_as_far_as_the_image_reaches() {
 }
 
 #[test]
-fn a_position_of_one_replica_means_nothing_at_another() {
+fn a_serial_number_of_one_replica_means_nothing_at_another() {
     let mut replica = Replica::new();
     replica.write("a");
     let marker = SeenMarker {

@@ -18,7 +18,7 @@ use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, Shard
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_store::committer::PersistError;
 use troupe_store::partition::CountersDelta;
-use troupe_store::{CommitError, Epoch, Position, ShardMeta, Write};
+use troupe_store::{CommitError, Epoch, SerialNumber, ShardMeta, Write};
 use troupe_test_kit::layouts::held_by;
 
 const NOW: WallMs = WallMs(1_000);
@@ -149,8 +149,8 @@ fn stored_item(effects: &[Effect]) -> Item<'static> {
     Item::decode(&row.item()).unwrap().into_owned()
 }
 
-/// The position of the item that a write's first effect stores.
-fn changed_at(effects: &[Effect]) -> Position {
+/// The serial number of the item that a write's first effect stores.
+fn changed_at(effects: &[Effect]) -> SerialNumber {
     let [Effect::Persist { writes, .. }, ..] = effects else {
         panic!("nothing is stored: {effects:?}")
     };

@@ -185,7 +185,7 @@ fn a_marker_of_a_writer_that_the_shard_does_not_know_has_seen_nothing() {
 }
 
 #[test]
-fn a_marker_of_any_earlier_writer_keeps_its_position() {
+fn a_marker_of_any_earlier_writer_keeps_its_serial_number() {
     for epoch in [1, 2] {
         assert_eq!(
             since(&reopened(meta(&[9, 5, 7], 90), epoch), 5, 40),

@@ -515,7 +515,7 @@ fn store_with_missing_row() -> (MemoryStore, ShardIndex) {
             &Context::empty(),
             value,
         );
-        Write::put_item(partition, sort_key, Position(1), &Item::empty(), &item)
+        Write::put_item(partition, sort_key, SerialNumber(1), &Item::empty(), &item)
     });
     store.commit(&mut writes.iter()).unwrap();
     let hash = write_to("p", "hidden", b"").partition.hash;

@@ -3,7 +3,7 @@
 use super::*;
 use troupe_base::ids::WriterId;
 use troupe_base::limits::{SHARD_WRITES_IN_FLIGHT_MAX, TOKEN_WRITERS_MAX, WATERMARK_STEP_MS};
-use troupe_store::{FailureCause, Position};
+use troupe_store::{FailureCause, SerialNumber};
 
 /// A request of several writes to keys of one partition.
 pub(super) fn batch(request: u64, writes: &[(&str, &Context, &'static [u8])]) -> Request {
@@ -64,7 +64,13 @@ fn a_batch_is_one_transaction_of_whole_items_and_the_watermark() {
             sort_key,
             ..
         } = item_write(key, &Context::empty(), b"");
-        Write::put_item(partition, sort_key, Position(changed), &Item::empty(), item)
+        Write::put_item(
+            partition,
+            sort_key,
+            SerialNumber(changed),
+            &Item::empty(),
+            item,
+        )
     };
     let meta = ShardMeta::new(Epoch(1), vec![writer], 1_002 + WATERMARK_STEP_MS);
     let writes = vec![

@@ -29,7 +29,7 @@ use troupe_base::limits::JOURNAL_BYTES_MAX;
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::range::KeyRange;
-use troupe_store::{Epoch, Position, ScannedItem, Snapshot, Store, Write};
+use troupe_store::{Epoch, ScannedItem, SerialNumber, Snapshot, Store, Write};
 
 const VALUE_BYTES: usize = 256;
 const BUCKET: BucketId = BucketId([7; 32]);
@@ -80,7 +80,13 @@ fn put(number: u64, spread: Spread) -> Write {
         value,
     );
     let sort_key = SortKey::new(&format!("{number:012}")).unwrap();
-    Write::put_item(partition, sort_key, Position(number), &Item::empty(), &item)
+    Write::put_item(
+        partition,
+        sort_key,
+        SerialNumber(number),
+        &Item::empty(),
+        &item,
+    )
 }
 
 /// Seconds of processor time that this process took so far, by Linux's accounts; 0 elsewhere.
@@ -220,7 +226,13 @@ fn measure_opening(dir: &Path, partitions: u64) {
                 );
                 let partition = Partition::new(BUCKET, key);
                 let sort_key = SortKey::new("k").unwrap();
-                Write::put_item(partition, sort_key, Position(number), &Item::empty(), &item)
+                Write::put_item(
+                    partition,
+                    sort_key,
+                    SerialNumber(number),
+                    &Item::empty(),
+                    &item,
+                )
             })
             .collect();
         store.commit(&mut writes.iter()).unwrap();

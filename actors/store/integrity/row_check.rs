@@ -11,7 +11,7 @@ use crate::partition::item_digest;
 use crate::range::KeyRange;
 use crate::rows::{Keyspace, RowView};
 use crate::segments::{Segment, SegmentSet, SegmentSum};
-use crate::{Position, Snapshot, Store, StoreError, Write};
+use crate::{SerialNumber, Snapshot, Store, StoreError, Write};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow, RangeInclusive};
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
@@ -247,7 +247,7 @@ fn remove_items(
             writes.push(Write::put_item(
                 partition,
                 sort_key,
-                Position(0),
+                SerialNumber(0),
                 &stored.item,
                 &Item::empty(),
             ));

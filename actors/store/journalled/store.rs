@@ -1192,7 +1192,7 @@ impl StepRows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Position;
+    use crate::SerialNumber;
     use crate::journalled::{JournalOptions, NodeStore};
     use crate::lmdb::LmdbOptions;
     use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
@@ -1216,7 +1216,7 @@ mod tests {
             Write::put_item(
                 partition.clone(),
                 sort_key,
-                Position(1),
+                SerialNumber(1),
                 &Item::empty(),
                 &Item::empty(),
             )

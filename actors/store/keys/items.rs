@@ -15,7 +15,7 @@
 
 use super::raw_bounds;
 use crate::range::KeyRange;
-use crate::{Position, StoreError, StoredItem};
+use crate::{SerialNumber, StoreError, StoredItem};
 use bytes::Bytes;
 use std::ops::Bound;
 use troupe_base::ids::{PartitionHash, SortKey};
@@ -47,7 +47,7 @@ impl ItemRow {
     pub fn new(
         partition: PartitionHash,
         sort_key: &SortKey,
-        changed: Position,
+        changed: SerialNumber,
         item: &Item<'_>,
     ) -> ItemRow {
         let mut row = vec![0; ITEM_AT + item.encoded_bytes()];
@@ -70,9 +70,9 @@ impl ItemRow {
         self.0.slice(ITEM_AT..)
     }
 
-    /// The position of the change on this node.
-    pub fn changed(&self) -> Position {
-        Position(changed(&self.0))
+    /// The serial number of the change on this node.
+    pub fn changed(&self) -> SerialNumber {
+        SerialNumber(changed(&self.0))
     }
 }
 
@@ -88,7 +88,7 @@ pub(crate) struct OutOfLineValue {
 /// Encodes the row for `key` of an item whose out-of-line values were emptied.
 pub(crate) fn encode_out_of_line(
     key: &[u8],
-    changed: Position,
+    changed: SerialNumber,
     references: &[OutOfLineValue],
     item: &Item<'_>,
 ) -> Vec<u8> {
@@ -126,7 +126,7 @@ pub(crate) fn decode<'r>(
     let item = Item::decode(item).ok_or_else(|| corrupt(key))?;
     Ok((
         StoredItem {
-            changed: Position(changed(row)),
+            changed: SerialNumber(changed(row)),
             item,
         },
         references,
@@ -134,8 +134,11 @@ pub(crate) fn decode<'r>(
 }
 
 /// Decodes a freshly encoded inline row, without verifying it.
-pub(crate) fn decode_inline(row: &[u8]) -> Option<(Position, Item<'_>)> {
-    Some((Position(changed(row)), Item::decode(row.get(ITEM_AT..)?)?))
+pub(crate) fn decode_inline(row: &[u8]) -> Option<(SerialNumber, Item<'_>)> {
+    Some((
+        SerialNumber(changed(row)),
+        Item::decode(row.get(ITEM_AT..)?)?,
+    ))
 }
 
 /// Splits a row into its out-of-line references and the encoded item.
@@ -272,7 +275,7 @@ mod tests {
         let row = ItemRow::new(
             PartitionHash([7; 16]),
             &SortKey::new("s").unwrap(),
-            Position(301),
+            SerialNumber(301),
             &item,
         );
         assert_eq!(
@@ -297,7 +300,7 @@ mod tests {
             sibling: 0,
             checksum: 0x0102_0304,
         }];
-        let row = encode_out_of_line(b"key", Position(301), &references, &item);
+        let row = encode_out_of_line(b"key", SerialNumber(301), &references, &item);
         assert_eq!(
             hex::encode(&row),
             "033c7aa7b4000000000000012d0000000100000000010203040101000000000000000001020100"
@@ -306,7 +309,7 @@ mod tests {
             decode(b"key", &row),
             Ok((
                 StoredItem {
-                    changed: Position(301),
+                    changed: SerialNumber(301),
                     item
                 },
                 references
@@ -339,11 +342,11 @@ mod tests {
             let sort_key = SortKey::new(&name).unwrap();
             let mut item = Item::empty();
             item.write(Dot { writer: WriterId(1), time }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
-            let row = ItemRow::new(PartitionHash(partition), &sort_key, Position(at), &item);
+            let row = ItemRow::new(PartitionHash(partition), &sort_key, SerialNumber(at), &item);
             let encoded = row.item();
             prop_assert_eq!(Item::decode(&encoded), Some(item.clone()));
-            prop_assert_eq!(row.changed(), Position(at));
-            prop_assert_eq!(decode(&key, row.as_bytes()), Ok((StoredItem { changed: Position(at), item }, Vec::new())));
+            prop_assert_eq!(row.changed(), SerialNumber(at));
+            prop_assert_eq!(decode(&key, row.as_bytes()), Ok((StoredItem { changed: SerialNumber(at), item }, Vec::new())));
         }
 
         #[test]
@@ -353,7 +356,7 @@ mod tests {
             let sort_key = SortKey::new("s").unwrap();
             let mut item = Item::empty();
             item.write(Dot { writer: WriterId(1), time: 1 }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
-            let row = ItemRow::new(PartitionHash([7; 16]), &sort_key, Position(1), &item);
+            let row = ItemRow::new(PartitionHash([7; 16]), &sort_key, SerialNumber(1), &item);
             prop_assert!(decode(&key([7; 16], "t"), row.as_bytes()).is_err());
             let mut damaged = row.as_bytes().to_vec();
             let at = at.index(damaged.len());

@@ -296,7 +296,7 @@ mod tests {
     use crate::lmdb::{LmdbOptions, LmdbTree};
     use crate::rows::{Keyspace, RowChange, RowView};
     use crate::tree::Tree;
-    use crate::{Epoch, Position, Store, Write};
+    use crate::{Epoch, SerialNumber, Store, Write};
     use proptest::collection::vec;
     use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};
@@ -448,7 +448,7 @@ mod tests {
             Write::put_item(
                 partition.clone(),
                 sort_key,
-                Position(1),
+                SerialNumber(1),
                 &Item::empty(),
                 &item,
             )

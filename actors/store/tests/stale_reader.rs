@@ -13,7 +13,7 @@ use troupe_causality::{Dot, Item, Value};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
 use troupe_store::lmdb::{LmdbOptions, LmdbTree};
 use troupe_store::tree::Tree;
-use troupe_store::{CommitError, Epoch, Position, Store, Write};
+use troupe_store::{CommitError, Epoch, SerialNumber, Store, Write};
 
 const DIR: &str = "TO_BE_READ";
 const READING: &str = "reading";
@@ -53,7 +53,7 @@ fn replace(store: &NodeStore, before: &mut Item<'static>) -> Result<(), CommitEr
     let write = Write::put_item(
         partition,
         SortKey::new("k").unwrap(),
-        Position(time),
+        SerialNumber(time),
         before,
         &after,
     );

@@ -14,7 +14,7 @@ use troupe_store::partition::{PartitionState, StoredPartition};
 use troupe_store::range::KeyRange;
 use troupe_store::segments::Segment;
 use troupe_store::{
-    Epoch, Position, ScannedItem, Snapshot, Store, StoreSnapshot, StoredItem, Write,
+    Epoch, ScannedItem, SerialNumber, Snapshot, Store, StoreSnapshot, StoredItem, Write,
 };
 
 pub const BUCKET: BucketId = BucketId([1; 32]);
@@ -58,7 +58,7 @@ pub fn commit<S: Store>(store: &S, writes: &[Write]) {
 pub struct Model {
     items: BTreeMap<(String, String), Item<'static>>,
     /// When each of them changed.
-    changed: BTreeMap<(String, String), Position>,
+    changed: BTreeMap<(String, String), SerialNumber>,
     time: u64,
 }
 
@@ -96,7 +96,7 @@ impl Model {
             value,
         );
         let partition = partition(partition_name);
-        let at = Position(self.time);
+        let at = SerialNumber(self.time);
         let write = Write::put_item(partition, SortKey::new(sort_key).unwrap(), at, &old, &new);
         let key = (partition_name.to_owned(), sort_key.to_owned());
         self.changed.insert(key.clone(), at);
@@ -113,7 +113,7 @@ impl Model {
         Write::put_item(
             partition,
             sort_key,
-            Position::default(),
+            SerialNumber::default(),
             &old,
             &Item::empty(),
         )

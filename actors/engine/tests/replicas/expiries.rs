@@ -36,7 +36,7 @@ async fn write(cluster: &Cluster, writes: Vec<ItemWrite>) {
 fn an_expiry_overtakes_the_backlogs_of_two_other_users() {
     System::new().block_on(async {
         let cluster = Cluster::start_with_anti_entropy(1, 1, |network, id| network.node(id)).await;
-        // In one shard, one commit makes all values due, and positions tell the order of their
+        // In one shard, one commit makes all values due, and serial numbers tell the order of their
         // deletions.
         let eve = partition("u/eve/x");
         let [ann, bob] = ["ann", "bob"].map(|user| {

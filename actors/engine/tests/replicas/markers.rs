@@ -12,7 +12,7 @@ use troupe_polls::feed::{Feed, FeedEvent, PartitionPositions};
 use troupe_polls::range_poll::{PollVerdict, RangeChange, renewal_of};
 use troupe_quorum::ReadError;
 use troupe_shard::{PollError, ShardLimits};
-use troupe_store::Position;
+use troupe_store::SerialNumber;
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{Cluster, partition};
 
@@ -47,7 +47,7 @@ fn beside_a_collection<T: Send + 'static>(
             let deletion =
                 cluster.write_to(0, &neighbour, "key", Context::empty(), Value::Tombstone);
             deletion.await.expect("all nodes are up");
-            let upto = Position(wall_now().0 + 1000);
+            let upto = SerialNumber(wall_now().0 + 1000);
             sleep(DELAY).await;
             for node in &cluster.nodes[..3] {
                 node.shards

@@ -12,7 +12,7 @@ use crate::{Moment, PeerSide, Removal, RoundEnd};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
 use troupe_control::layout::Layout;
-use troupe_store::{Position, ShardState, StoreError, StoredItem};
+use troupe_store::{SerialNumber, ShardState, StoreError, StoredItem};
 use troupe_test_kit::layouts::{held_by, versions};
 
 const B: NodeId = NodeId([2; 32]);
@@ -78,7 +78,7 @@ impl Replica {
     fn merge(&mut self, states: &States) -> Vec<Effect> {
         self.requests += 1;
         let stored = |item: &Item<'static>| StoredItem {
-            changed: Position(0),
+            changed: SerialNumber(0),
             item: item.clone(),
         };
         let rows = &self.rows;
@@ -209,7 +209,7 @@ fn states(key: &str, item: &Item<'_>, clock: Context) -> States {
 /// The result of reading a row that holds `item`.
 fn found(item: &Item<'static>) -> Result<Option<StoredItem<'static>>, StoreError> {
     Ok(Some(StoredItem {
-        changed: Position(1),
+        changed: SerialNumber(1),
         item: item.clone(),
     }))
 }

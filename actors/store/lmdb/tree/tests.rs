@@ -3,7 +3,7 @@
 use super::*;
 use crate::journalled::{Durability, JournalOptions, NodeStore};
 use crate::range::KeyRange;
-use crate::{Position, Snapshot, Store, Write};
+use crate::{SerialNumber, Snapshot, Store, Write};
 use std::ops::ControlFlow;
 use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
@@ -43,7 +43,7 @@ fn put(store: &NodeStore, name: &str) {
     let write = Write::put_item(
         partition(),
         SortKey::new(name).unwrap(),
-        Position(1),
+        SerialNumber(1),
         &old,
         &new,
     );

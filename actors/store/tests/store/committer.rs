@@ -15,7 +15,7 @@ use troupe_store::committer::{
 use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::{
-    CommitError, Epoch, Failure, FailureCause, Position, ShardMeta, Snapshot, Store, Write,
+    CommitError, Epoch, Failure, FailureCause, SerialNumber, ShardMeta, Snapshot, Store, Write,
 };
 use troupe_test_kit::model::{JOURNAL, Model, open_journalled as open};
 use troupe_test_kit::store::memory_store;
@@ -41,7 +41,7 @@ fn put(number: u64) -> Write {
     Write::put_item(
         partition(),
         sort_key,
-        Position(number),
+        SerialNumber(number),
         &Item::empty(),
         &item,
     )
@@ -292,7 +292,7 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
                     vec![Write::put_item(
                         of_partition,
                         sort_key,
-                        Position(number),
+                        SerialNumber(number),
                         &Item::empty(),
                         &item,
                     )],

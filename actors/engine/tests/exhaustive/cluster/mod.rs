@@ -19,7 +19,7 @@ use troupe_shard::{
     States, Transition, WritePlan,
 };
 use troupe_store::committer::{BatchId, Fence};
-use troupe_store::{Epoch, Position, ShardMeta, StoredItem, Write};
+use troupe_store::{Epoch, SerialNumber, ShardMeta, StoredItem, Write};
 use troupe_test_kit::layouts::held_by;
 
 /// The plans for one to five copies. Computed once, because a plan holds a whole layout.
@@ -411,7 +411,7 @@ impl Cluster {
         let row = self.replicas[at].disk.row.clone();
         // No subscriber reads the position.
         let row = row.map(|item| StoredItem {
-            changed: Position(0),
+            changed: SerialNumber(0),
             item,
         });
         let staged = self.replicas[at]

@@ -16,7 +16,7 @@ use troupe_causality::{SeenMarker, Value};
 use troupe_control::layout::ShardSet;
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPositions, ResetReason};
 use troupe_shard::{Removal, ShardLimits};
-use troupe_store::Position;
+use troupe_store::SerialNumber;
 use troupe_test_engines::{BUCKET, Cluster, partition, texts};
 
 const DELAY: Duration = Duration::from_secs(8);
@@ -82,7 +82,7 @@ impl Store {
     /// Lets the delay pass, and collects every tombstone.
     async fn expire(&self) {
         sleep(Duration::from_secs(1)).await;
-        let upto = Position(wall_now().0);
+        let upto = SerialNumber(wall_now().0);
         sleep(DELAY).await;
         for at in 0..self.replicas {
             let shards = &self.cluster.nodes[at].shards;
@@ -212,7 +212,7 @@ impl Device<PartitionPositions> {
         let foreign = |marker: &mut SeenMarker| {
             let issued = marker.issued().expect("a feed dates its markers");
             let seen = marker
-                .positions()
+                .serial_numbers()
                 .map(|(writer, time)| (WriterId(!writer.0), time))
                 .collect();
             *marker = SeenMarker { seen }.issued_at(issued);

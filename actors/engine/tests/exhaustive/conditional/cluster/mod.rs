@@ -24,7 +24,7 @@ use troupe_shard::{
 use troupe_store::committer::{BatchId, Fence};
 use troupe_store::outcomes::{KnownOutcome, TransactionId};
 use troupe_store::range::KeyRange;
-use troupe_store::{Epoch, Position, StoredItem, Write};
+use troupe_store::{Epoch, SerialNumber, StoredItem, Write};
 use troupe_transactions::core::{self as leader, Decision, DecisionPlan, LeaderTerm, PhaseId};
 use troupe_transactions::{LeaderTime, QueuedTransaction, TakeCandidates};
 
@@ -833,7 +833,7 @@ impl Cluster {
         let mut reply = None;
         let mut read = |key: &ItemKey| {
             Ok(Some(StoredItem {
-                changed: Position(0),
+                changed: SerialNumber(0),
                 item: rows[row_of(&key.sort_key)].clone(),
             }))
         };
