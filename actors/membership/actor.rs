@@ -118,12 +118,7 @@ impl MembershipService {
     /// Sends the time ahead of every answer on a new link. The peer may have been paused, and must
     /// learn that before it acknowledges a write. Gossip from the actor could come too late.
     fn tell_clock(&self, peer: NodeId) {
-        let ClockReport { wall, untrusted_ms } = self.time.own_report();
-        let message = Message::Gossip {
-            wall_ms: wall.0,
-            untrusted_ms,
-            packet: Vec::new(),
-        };
+        let message = Message::gossip(self.time.own_report(), Vec::new());
         // If the link is lost again, it carries no answer either.
         let _ = self
             .peers
@@ -141,10 +136,15 @@ impl PeerService for MembershipService {
             Ok(Message::Gossip {
                 wall_ms,
                 untrusted_ms,
+                monotonic_ms,
                 packet,
             }) => {
-                let wall = WallMs(wall_ms);
-                self.note_clock(from, ClockReport { wall, untrusted_ms });
+                let report = ClockReport {
+                    wall: WallMs(wall_ms),
+                    untrusted_ms,
+                    monotonic_ms,
+                };
+                self.note_clock(from, report);
                 if packet.is_empty() {
                     return;
                 }
@@ -256,11 +256,9 @@ impl MembershipActor {
     }
 
     fn run(&mut self, event: Event, context: &mut Context<Self>) {
-        let ClockReport { wall, untrusted_ms } = self.time.own_report();
         let now = Now {
             monotone: self.started.elapsed(),
-            wall,
-            untrusted_ms,
+            clock: self.time.own_report(),
         };
 
         for effect in self.core.step(now, event) {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::sync::Arc;
 use std::time::Duration;
-use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ClockReport;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
     LINK_TICK_MS, MEMBERS_MAX, MEMBERSHIP_PACKET_BYTES_MAX, PEER_CLOCK_DELAY_MS_MAX,
@@ -33,10 +33,8 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Now {
     /// Monotonic time from an arbitrary origin, for durations.
     pub monotone: Duration,
-    /// Wall clock time, for comparison with other nodes.
-    pub wall: WallMs,
-    /// How far the wall clock is ahead of the time that this node is certain of.
-    pub untrusted_ms: i64,
+    /// The clocks as other nodes are told them.
+    pub clock: ClockReport,
 }
 
 /// An input of the membership protocol.
@@ -229,7 +227,8 @@ impl MembershipCore {
                     Ok(())
                 }
                 None => {
-                    let ahead_ms = i64::try_from(i128::from(wall_ms) - i128::from(now.wall.0));
+                    let ahead_ms =
+                        i64::try_from(i128::from(wall_ms) - i128::from(now.clock.wall.0));
                     let ahead_ms = ahead_ms.unwrap_or(i64::MAX);
                     let before = self.clocks_ahead_ms.insert(from, ahead_ms);
                     self.is_stale |= before.map(clock_steps) != Some(clock_steps(ahead_ms));
@@ -326,8 +325,8 @@ impl MembershipCore {
 
     /// Whether the peers' knowledge of this node's clock is outdated. The caller then announces it.
     fn has_clock_changed(&mut self, now: Now) -> bool {
-        let offset_ms = i128::from(now.wall.0) - now.monotone.as_millis().cast_signed();
-        let clock_ms = [offset_ms, offset_ms - i128::from(now.untrusted_ms)];
+        let offset_ms = i128::from(now.clock.wall.0) - now.monotone.as_millis().cast_signed();
+        let clock_ms = [offset_ms, offset_ms - i128::from(now.clock.untrusted_ms)];
         let known_ms = self.own_clock_ms.get_or_insert(clock_ms);
         let has_changed = std::iter::zip(*known_ms, clock_ms)
             .any(|(known, present)| known.abs_diff(present) > u128::from(PEER_CLOCK_DELAY_MS_MAX));
@@ -517,14 +516,7 @@ impl Runtime<MemberId> for FocaRuntime<'_> {
     }
 
     fn send_to(&mut self, to: MemberId, packet: &[u8]) {
-        let Now {
-            wall, untrusted_ms, ..
-        } = self.now;
-        let message = Message::Gossip {
-            wall_ms: wall.0,
-            untrusted_ms,
-            packet: packet.to_vec(),
-        };
+        let message = Message::gossip(self.now.clock, packet.to_vec());
         self.effects.push(Effect::Tell {
             to: to.addr(),
             message,

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! variant varint ‖ its fields, as postcard writes them
-//!   0 Gossip   wall_ms varint u64 ‖ untrusted_ms varint i64 ‖ length varint ‖ packet of foca
+//!   0 Gossip   wall_ms varint u64 ‖ untrusted_ms varint i64 ‖ monotonic_ms varint u64
+//!              ‖ length varint ‖ packet of foca
 //!   1 About    length varint ‖ version ‖ length varint ‖ host name
 //!   2 Incarnation   a message of `incarnation`
 //! ```
@@ -15,6 +16,7 @@ use super::identity::About;
 use crate::incarnation;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use troupe_base::cluster_time::ClockReport;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message {
@@ -24,6 +26,8 @@ pub enum Message {
         wall_ms: u64,
         /// How far that clock is ahead of the time that the sender is certain of.
         untrusted_ms: i64,
+        /// The sender's monotonic clock, by which the receiver notices that it was paused.
+        monotonic_ms: u64,
         /// The packet from foca. Empty in the first message of a link, which only tells the time.
         #[serde(with = "serde_bytes")]
         packet: Vec<u8>,
@@ -40,6 +44,15 @@ pub enum Message {
 pub struct MembershipDecodeError;
 
 impl Message {
+    pub(crate) fn gossip(clock: ClockReport, packet: Vec<u8>) -> Message {
+        Message::Gossip {
+            wall_ms: clock.wall.0,
+            untrusted_ms: clock.untrusted_ms,
+            monotonic_ms: clock.monotonic_ms,
+            packet,
+        }
+    }
+
     /// The body to send.
     pub fn encode(&self) -> Bytes {
         postcard::to_allocvec(self)

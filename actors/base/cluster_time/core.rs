@@ -119,13 +119,15 @@ impl Default for ClusterTime {
     }
 }
 
-/// What a node tells its peers of its wall clock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// What a node tells its peers of its clocks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClockReport {
     pub wall: WallMs,
     /// How far it is ahead of the time that the node is certain of; negative if the clock is behind
     /// that.
     pub untrusted_ms: i64,
+    /// The monotonic clock, which compares only with other reports of the same process.
+    pub monotonic_ms: u64,
 }
 
 /// Where a [`ClockReport`] has come from.
@@ -169,7 +171,9 @@ struct PeerClock {
     lag_ms: u64,
     /// [`ReportSource::boot`].
     boot: u64,
-    /// The monotonic time of the report.
+    /// [`ClockReport::monotonic_ms`].
+    sent_ms: u64,
+    /// This node's monotonic time when the report arrived.
     reported_ms: u64,
     /// The monotonic time since which all reports have been too early.
     behind_since_ms: Option<u64>,
@@ -336,8 +340,7 @@ impl ClockCore {
             self.awake = offset(now.wall, now);
         }
 
-        let ClockReport { wall, untrusted_ms } = report;
-        let reported = offset(wall, now);
+        let reported = offset(report.wall, now);
         if let Some(known) = self.clocks.get_mut(&peer)
             && reported.saturating_add_unsigned(PEER_CLOCK_DELAY_MS_MAX) < known.offset
         {
@@ -349,17 +352,18 @@ impl ClockCore {
         let reported_ms = now.monotonic_ms;
         let clock = PeerClock {
             offset: reported,
-            untrusted_ms,
+            untrusted_ms: report.untrusted_ms,
             lag_ms: source.transit_ms,
             boot: source.boot,
+            sent_ms: report.monotonic_ms,
             reported_ms,
             behind_since_ms: None,
         };
         if let Some(known) = self.clocks.get(&peer)
             && self.peers.contains(&peer)
-            && clock.has_outrun(known)
+            && let Some(reached) = clock.offset_after_pause(known)
         {
-            self.note_pause(now, known.offset, clock.latest());
+            self.note_pause(now, known.offset, reached);
         }
         self.clocks.insert(peer, clock);
     }
@@ -411,12 +415,23 @@ impl PeerClock {
         self.untrusted_ms < 0
     }
 
-    /// Whether more time has passed for the peer than for this node since its `earlier` report. A
-    /// jump of its clock would not have moved the time that it trusts, but a restart may.
-    fn has_outrun(&self, earlier: &PeerClock) -> bool {
-        let has_advanced =
-            is_ahead(self.offset, earlier.offset) && is_ahead(self.trusted(), earlier.trusted());
-        has_advanced && self.boot == earlier.boot
+    /// If this machine has stood still since the peer's `earlier` report: the latest offset that
+    /// the peer's clock has reached by that alone.
+    ///
+    /// The evidence is that more time has passed on the peer's monotonic clock than on this node's.
+    /// Its wall clock proves nothing, even if the peer trusts it, because it may have been set.
+    fn offset_after_pause(&self, earlier: &PeerClock) -> Option<i64> {
+        let there_ms = self.sent_ms.saturating_sub(earlier.sent_ms);
+        let here_ms = self.reported_ms.saturating_sub(earlier.reported_ms);
+        let pause_ms = there_ms.saturating_sub(here_ms);
+        if self.boot != earlier.boot || pause_ms <= CLOCK_JUMP_MS_MIN {
+            return None;
+        }
+
+        let without_steps = earlier
+            .offset
+            .saturating_add_unsigned(pause_ms.saturating_add(self.lag_ms));
+        Some(self.latest().min(without_steps))
     }
 
     /// The offset that the peer is certain of.
@@ -518,6 +533,7 @@ impl ClockEstimate {
         ClockReport {
             wall: now.wall,
             untrusted_ms: offset(now.wall, now) - self.own.at(now).certain(),
+            monotonic_ms: now.monotonic_ms,
         }
     }
 
@@ -619,6 +635,7 @@ mod tests {
                     ClockReport {
                         wall: WallMs(*wall),
                         untrusted_ms: 0,
+                        monotonic_ms: 0,
                     },
                 );
             }

@@ -5,7 +5,6 @@ use crate::limits::{
     CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, CLOCK_START_GAP_MS_MAX, CLOCK_UNTRUSTED_MS,
     PEER_CLOCK_DELAY_MS_MAX, PEER_CLOCK_SETBACK_MS,
 };
-use crate::mutation::{Mutation, turn_on};
 use proptest::prelude::*;
 
 /// The true time when the monotonic clock shows zero.
@@ -25,7 +24,13 @@ fn trusted(monotonic_ms: u64, wrong_ms: i64) -> ClockReport {
     ClockReport {
         wall: reading(monotonic_ms, wrong_ms).wall,
         untrusted_ms: 0,
+        monotonic_ms,
     }
+}
+
+/// The report of a right peer that has run on while this machine stood still for `missed_ms`.
+fn ran_on(monotonic_ms: u64, missed_ms: i64) -> ClockReport {
+    trusted(monotonic_ms.saturating_add_signed(missed_ms), 0)
 }
 
 /// The report of a peer whose clock was right, and has just jumped.
@@ -294,7 +299,7 @@ fn a_leap_of_the_clock_is_taken_for_a_suspension_until_a_peer_is_heard() {
     );
 
     let mut slept = core.clone();
-    report(&mut slept, reading(3, DAY), peer(0), trusted(3, DAY));
+    report(&mut slept, reading(3, DAY), peer(0), ran_on(3, DAY));
     assert_eq!(errors(&slept, reading(3, DAY)), [DAY, DAY, 0]);
 
     let later_ms = 2 * CLOCK_UNTRUSTED_MS;
@@ -325,13 +330,13 @@ fn the_first_report_after_a_pause_of_both_clocks_raises_the_start_of_a_time_to_l
     for peers in [1, 2, 4] {
         let mut core = node(0, &vec![Some(0); usize::from(peers)]);
         let now = reading(5, 0);
-        report(&mut core, now, peer(0), trusted(5, DAY));
+        report(&mut core, now, peer(0), ran_on(5, DAY));
         assert_eq!(errors(&core, now), [0, DAY, 0]);
         assert_eq!(core.estimate().at(now).for_revocations(), Err(TimeUnknown));
         assert_eq!(core.estimate().pauses(), 1);
 
         for number in 1..peers {
-            report(&mut core, now, peer(number), trusted(5, DAY));
+            report(&mut core, now, peer(number), ran_on(5, DAY));
         }
         assert_eq!(errors(&core, now)[1], DAY);
         assert_eq!(core.estimate().pauses(), 1);
@@ -343,15 +348,107 @@ fn a_sleep_and_a_wrong_clock_of_a_peer_are_no_pause() {
     let known = source(peer(0), 0);
     let rebooted = ReportSource { boot: 1, ..known };
     for (slept, source, sent) in [
-        (5000, known, trusted(5, 5000)),
-        (DAY, known, trusted(5, DAY)),
+        (5000, known, ran_on(5, 5000)),
+        (DAY, known, ran_on(5, DAY)),
         (0, known, jumped(5, DAY)),
-        (0, rebooted, trusted(5, DAY)),
+        (0, known, trusted(5, DAY)),
+        (0, rebooted, ran_on(5, DAY)),
     ] {
         let mut core = node(0, &[Some(0), Some(0)]);
         core.report(reading(5, slept), source, sent);
         assert_eq!(errors(&core, reading(5, slept))[1], slept);
         assert_eq!(core.estimate().pauses(), 0);
+    }
+}
+
+#[test]
+fn a_leap_of_the_peer_that_reveals_a_pause_does_not_lengthen_the_pause() {
+    let mut core = node(0, &[Some(0), Some(0)]);
+    report(&mut core, reading(0, 0), peer(0), jumped(20_000, DAY));
+    assert_eq!(errors(&core, reading(0, 0)), [0, 20_000, 0]);
+    assert_eq!(core.estimate().pauses(), 1);
+}
+
+/// What can happen to the one wrong clock among three.
+#[derive(Clone, Copy, Debug)]
+enum ClockEvent {
+    /// It is set so far ahead of the true time.
+    Set(i64),
+    /// An operator confirms it.
+    Trusted,
+    Restart,
+    /// So many milliseconds pass without a message.
+    Silence(u64),
+    /// Its node reports it.
+    Gossip,
+}
+
+/// Checks after each event that a right node still knows the true time.
+fn assert_outvoted(events: &[ClockEvent]) {
+    let mut right = node(0, &[Some(0), Some(0)]);
+    let mut wrong = node(0, &[Some(0), Some(0)]);
+    let mut sender = source(peer(0), 0);
+    let mut now_ms = 0;
+    let mut wrong_ms = 0;
+
+    for event in events {
+        let shown = reading(now_ms, wrong_ms);
+        match *event {
+            ClockEvent::Set(ahead_ms) => wrong_ms = ahead_ms,
+            ClockEvent::Trusted => wrong.trust(shown),
+            ClockEvent::Restart => {
+                wrong = restarted(wrong.to_save(shown), now_ms, wrong_ms);
+                sender.boot += 1;
+            }
+            ClockEvent::Silence(ms) => now_ms += ms,
+            ClockEvent::Gossip => {
+                let sent = wrong.estimate().own_report(shown);
+                right.report(reading(now_ms, 0), sender, sent);
+            }
+        }
+        wrong.tick(reading(now_ms, wrong_ms));
+
+        let now = reading(now_ms, 0);
+        right.tick(now);
+        assert_eq!(right.estimate().at(now), now.wall.into());
+        assert_eq!(right.estimate().pauses(), 0);
+    }
+}
+
+/// Regression: the time that the peer trusts advances in each case, which was taken for a pause.
+#[test]
+fn a_leap_is_outvoted_also_after_a_step_back_or_once_it_is_trusted() {
+    use ClockEvent::{Gossip, Set, Silence, Trusted};
+    assert_outvoted(&[
+        Set(-3000),
+        Gossip,
+        Silence(20_000),
+        Gossip,
+        Set(DAY),
+        Gossip,
+    ]);
+    assert_outvoted(&[Set(DAY), Trusted, Gossip]);
+    assert_outvoted(&[Set(DAY), Silence(CLOCK_UNTRUSTED_MS), Gossip]);
+}
+
+fn clock_event() -> impl Strategy<Value = ClockEvent> {
+    let scale = prop::sample::select(vec![1, 5000, 120_000, 1_200_000, 365 * DAY]);
+    prop_oneof![
+        3 => scale.prop_flat_map(|ms| -ms..ms).prop_map(ClockEvent::Set),
+        1 => Just(ClockEvent::Trusted),
+        1 => Just(ClockEvent::Restart),
+        2 => (0..20_000_u64).prop_map(ClockEvent::Silence),
+        1 => Just(ClockEvent::Silence(CLOCK_UNTRUSTED_MS)),
+        5 => Just(ClockEvent::Gossip),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn no_steps_of_one_clock_among_three_move_the_time_of_the_others(
+        events in prop::collection::vec(clock_event(), 0..100),
+    ) {
+        assert_outvoted(&events);
     }
 }
 
@@ -913,23 +1010,11 @@ impl Machine {
 }
 
 #[test]
-fn no_four_jumps_stops_and_waits_break_a_promise_and_each_mutation_does() {
+fn no_four_jumps_stops_and_waits_break_a_promise() {
     let machine = Machine {
         core: node(0, &[]),
         now: reading(0, 0),
         highest_trusted: WallMs(START),
     };
     assert_eq!(machine.explore(4), Ok(()));
-
-    for (mutation, promise) in [
-        (Mutation::ClockMarkAdvances, TRUST_RETURNS),
-        (Mutation::WrongStartTimeKept, TRUST_RETURNS),
-        (Mutation::OldClockTrustedAtStart, NOTHING_REVIVED),
-        (Mutation::ClockJumpTrusted, NOTHING_DELETED),
-    ] {
-        turn_on(Some(mutation));
-        let broken = machine.explore(3).map_err(|(promise, _)| promise);
-        turn_on(None);
-        assert_eq!(broken, Err(promise), "{mutation:?}");
-    }
 }

@@ -8,13 +8,17 @@ fn message() -> impl Strategy<Value = Message> {
     let gossip = (
         any::<u64>(),
         any::<i64>(),
+        any::<u64>(),
         prop::collection::vec(any::<u8>(), 0..200),
     )
-        .prop_map(|(wall_ms, untrusted_ms, packet)| Message::Gossip {
-            wall_ms,
-            untrusted_ms,
-            packet,
-        });
+        .prop_map(
+            |(wall_ms, untrusted_ms, monotonic_ms, packet)| Message::Gossip {
+                wall_ms,
+                untrusted_ms,
+                monotonic_ms,
+                packet,
+            },
+        );
     let about = (".{0,40}", ".{0,40}")
         .prop_map(|(version, hostname)| Message::About(About { version, hostname }));
     prop_oneof![gossip, about]
@@ -51,9 +55,10 @@ fn the_bytes_of_messages_never_change() {
     let gossip = Message::Gossip {
         wall_ms: 300,
         untrusted_ms: 9,
+        monotonic_ms: 5,
         packet: vec![7, 8],
     };
-    assert_eq!(hex::encode(gossip.encode()), "00ac0212020708");
+    assert_eq!(hex::encode(gossip.encode()), "00ac021205020708");
     let about = Message::About(About {
         version: "v1".to_owned(),
         hostname: "h".to_owned(),

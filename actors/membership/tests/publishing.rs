@@ -3,6 +3,7 @@
 use super::{About, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now, WallMs};
 use crate::Dropped;
 use std::time::Duration;
+use troupe_base::cluster_time::ClockReport;
 use troupe_test_kit::gossip::node_id;
 
 const WALL_MS: u64 = 1_000_000;
@@ -57,8 +58,10 @@ impl Watcher {
         self.core.step(
             Now {
                 monotone: self.now,
-                wall: WallMs(WALL_MS),
-                untrusted_ms: 0,
+                clock: ClockReport {
+                    wall: WallMs(WALL_MS),
+                    ..ClockReport::default()
+                },
             },
             event,
         )

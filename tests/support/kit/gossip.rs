@@ -7,6 +7,7 @@ pub use troupe_membership::{AdvertisedAddr, Event, MemberState, Message};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ClockReport;
 use troupe_base::ids::NodeId;
 use troupe_membership::{About, Effect, MemberId, MembershipCore, Now};
 
@@ -158,8 +159,10 @@ impl World {
         let effects = state.core.step(
             Now {
                 monotone: self.now,
-                wall,
-                untrusted_ms: 0,
+                clock: ClockReport {
+                    wall,
+                    ..ClockReport::default()
+                },
             },
             event,
         );
