@@ -14,25 +14,25 @@ use super::acceptor::{ReadOutcome, ShardAcceptor, read_for_leader};
 use super::changes::{Changes, RecentChanges};
 use super::completeness::{Completeness, ReplicaStatus, Transition};
 use super::dots::Dots;
-use super::in_flight::{InFlightBatch, InFlightBatches, Quorum, QuorumStatus, free_if_empty};
+use super::in_flight::{InFlightBatch, InFlightBatches, Quorum, QuorumStatus};
+use super::overlay::{Overlay, decode_uncommitted};
 use super::pollers::Pollers;
+use super::staged::row_bytes;
 use super::tombstones::{CollectionHorizon, may_collect};
-use super::write::quota_charge;
+use super::write::{quota_charge, sorted_by_item};
 use super::{
-    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, Quota, Register,
-    RegisterPromise, RegisterReply, RegisterRequest, RequestId, ShardClock, States, UnknownCause,
-    WriteError, WritePlan, WrittenVersion,
+    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, Quota, ReadItem, ReadRow,
+    Register, RegisterPromise, RegisterReply, RegisterRequest, Removal, RequestId, ShardClock,
+    ShardLimits, Staged, States, UnknownCause, WriteError, WritePlan, WrittenVersion,
 };
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::knob::Knob;
 use troupe_base::limits::{
-    BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT, PROPOSAL_BYTES_MAX,
-    RECENT_CHANGES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX, SHARD_WRITES_IN_FLIGHT_MAX,
-    TOMBSTONE_DELAY_MS_DEFAULT, WRITER_HISTORY_MAX,
+    BATCH_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX, SHARD_WRITES_IN_FLIGHT_MAX,
 };
 use troupe_base::mutation;
 use troupe_causality::{Context, Dot, Item, SeenMarker};
@@ -42,101 +42,6 @@ use troupe_store::range::KeyRange;
 use troupe_store::schedule::ScheduleKey;
 use troupe_store::totals::Growth;
 use troupe_store::{Epoch, SerialNumber, ShardMeta, ShardState, StoreError, StoredItem, Write};
-
-/// The bounds of a shard. An operator may set the first two. Tests lower them all.
-#[derive(Clone, Copy, Debug)]
-pub struct ShardLimits {
-    /// Concurrent values that one item may hold before a client write without a covering token is
-    /// refused.
-    pub concurrent_values_max: usize,
-    /// Bytes that the concurrent values of one item may hold together before such a write is
-    /// refused.
-    pub item_bytes_max: usize,
-    /// Commits that a shard remembers for range polls.
-    pub recent_changes_max: usize,
-    /// Writer ids that a shard remembers, the current one included.
-    pub writer_history_max: usize,
-    /// How long a tombstone is kept for range polls.
-    pub tombstone_delay_ms: u64,
-    /// Bytes of the items that one transaction group reads, and of those that it writes.
-    pub proposal_bytes_max: usize,
-}
-
-impl Default for ShardLimits {
-    fn default() -> ShardLimits {
-        ShardLimits {
-            concurrent_values_max: CONCURRENT_VALUES_MAX_DEFAULT,
-            item_bytes_max: ITEM_BYTES_MAX_DEFAULT,
-            recent_changes_max: RECENT_CHANGES_MAX,
-            writer_history_max: WRITER_HISTORY_MAX,
-            tombstone_delay_ms: TOMBSTONE_DELAY_MS_DEFAULT,
-            proposal_bytes_max: PROPOSAL_BYTES_MAX,
-        }
-    }
-}
-
-/// Reads an item from a snapshot that was taken after the shard handled every earlier event. `None`
-/// if the item has no row.
-pub type ReadItem<'r, 's> = &'r mut dyn FnMut(&ItemKey) -> Result<Option<Item<'s>>, StoreError>;
-
-/// Like [`ReadItem`], with the serial number of the item's last change at this replica.
-pub type ReadRow<'r, 's> =
-    &'r mut dyn FnMut(&ItemKey) -> Result<Option<StoredItem<'s>>, StoreError>;
-
-/// Why rows are removed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Removal {
-    /// Tombstone collection: [`may_collect`] holds for them, up to the serial number of the last
-    /// [`Event::AllowCollection`].
-    Collected,
-    /// No live layout version gives the shard to this node. Valid only while the shard is
-    /// [`ShardState::Dropping`].
-    Dropped,
-}
-
-/// The new states that one request produces. Either [`Event::Submit`] carries it as the shard's
-/// very next event, or it is dropped.
-#[derive(Clone, Debug)]
-pub struct Staged {
-    id: BatchId,
-    /// Whether it is a client's write that this replica coordinates, rather than a merge or a
-    /// removal.
-    is_write: bool,
-    /// One row for each item that changes.
-    writes: Vec<Write>,
-    /// The same states for the other replicas, if they are to receive them. The clock is added when
-    /// they are sent.
-    states: States,
-    /// The newest uncommitted batch that the answer must wait for if `writes` is empty.
-    after: Option<BatchId>,
-    /// One for each write in the client's order, if the plan asks for them.
-    item_versions: Box<[WrittenVersion]>,
-    /// The collection horizon that a merge implies, because another replica has already collected
-    /// tombstones.
-    collected_upto: SerialNumber,
-    /// The register to store, and whether it grows the store.
-    register: Option<Box<(Register, bool)>>,
-    /// Whether a sole replica accepts and stores a proposal in it.
-    chooses_proposal: bool,
-    batch: InFlightBatch,
-}
-
-impl Staged {
-    /// The size of its rows, as [`Write::bytes`] counts it.
-    pub fn bytes(&self) -> usize {
-        self.batch.bytes
-    }
-
-    /// Takes the item versions, which are valid once [`Effect::Answer`] reports success.
-    pub(crate) fn take_item_versions(&mut self) -> Vec<WrittenVersion> {
-        std::mem::take(&mut self.item_versions).into_vec()
-    }
-
-    /// Whether it goes to the committer. A merge or a removal that changes nothing does not.
-    pub fn needs_committer(&self) -> bool {
-        self.is_write || !self.writes.is_empty() || self.register.is_some()
-    }
-}
 
 /// The decisions of one shard.
 ///
@@ -310,7 +215,7 @@ impl ShardCore {
             "only minted dots are committed"
         );
         debug_assert!(
-            self.overlay.items.is_empty() || is_writing(),
+            self.overlay.is_empty() || is_writing(),
             "the overlay holds only uncommitted states"
         );
         debug_assert!(
@@ -913,8 +818,20 @@ impl ShardCore {
             if let Some(staged) = &mut staged {
                 let put = Write::put_item(partition.clone(), sort_key.clone(), changed, &old, &new);
                 if staged.batch.quorum.has_peers() {
-                    let state = state_to_send(&put, &new, &first.context);
-                    staged.states.items.extend(state);
+                    // Other replicas receive the item's whole state. With only the new value, a
+                    // replica could hold a newer dot of a writer id without an older one. A token
+                    // read there would then cover a value that was never read.
+                    staged.states.items.extend(ItemState::stored_by(&put));
+                    mutation!(MergeSentAsDelta => {
+                        staged.states.items.pop();
+                        let written = new.siblings().find(|(dot, _)| dot.time == changed.0);
+                        staged.states.items.extend(written.map(|(dot, value)| {
+                            let mut delta = Item::empty();
+                            delta.write(dot, &first.context, value.borrowed());
+                            let delta = delta.encode().into();
+                            ItemState::own(partition.clone(), sort_key.clone(), delta)
+                        }));
+                    });
                 }
                 staged.writes.push(put);
                 staged.batch.bytes = bytes;
@@ -968,7 +885,7 @@ impl ShardCore {
             ..self.empty_staged(layout)
         };
 
-        let theirs = decoded_by_item(states);
+        let theirs = states.decoded_by_item();
 
         self.observe_writers(&states.clock, theirs.iter().map(|(_, item)| item));
         let ours = self.clock.known(self.dots.newest_time());
@@ -1137,18 +1054,11 @@ impl ShardCore {
     /// The next batch, still without rows. With a layout it needs a write quorum, without one only
     /// this replica's commit.
     fn empty_staged(&self, layout: Option<Layout>) -> Staged {
-        Staged {
-            id: self.next_batch,
-            is_write: false,
-            writes: Vec::new(),
-            states: States::default(),
-            after: None,
-            item_versions: Box::default(),
-            collected_upto: SerialNumber(0),
-            register: None,
-            chooses_proposal: false,
-            batch: InFlightBatch::new(None, self.fence, Quorum::new(self.node, self.shard, layout)),
-        }
+        let quorum = Quorum::new(self.node, self.shard, layout);
+        Staged::empty(
+            self.next_batch,
+            InFlightBatch::new(None, self.fence, quorum),
+        )
     }
 }
 
@@ -1171,7 +1081,7 @@ impl ShardCore {
             "another event came in between"
         );
 
-        mutation!(NotifyBeforeCommit => if is_write { self.wake(&batch.dots, effects); });
+        mutation!(NotifyBeforeCommit => if is_write { self.pollers.wake(&batch.dots, effects); });
         mutation!(ClockOfWhatWasMinted => if is_write {
             self.clock.committed_up_to(self.dots.newest_time());
         });
@@ -1287,25 +1197,13 @@ impl ShardCore {
         self.answer_if_decided(id, effects);
         let committed = dots.as_slice();
         mutation!(NotifyBeforeCommit => let committed = &committed[..0]);
-        self.wake(committed, effects);
+        self.pollers.wake(committed, effects);
 
         for (dot, key) in dots {
             self.overlay.committed(id, &key);
             let changed = (!emptied.contains(&key)).then_some(key);
             self.recent.committed(dot, changed);
         }
-    }
-
-    /// Wakes each poller that watches one of the changed items, once.
-    fn wake(&self, changes: &[(Dot, ItemKey)], effects: &mut Vec<Effect>) {
-        if self.pollers.is_empty() {
-            return;
-        }
-        let mut woken = BTreeSet::new();
-        changes
-            .iter()
-            .for_each(|(_, key)| self.pollers.collect(key, &mut woken));
-        effects.extend(woken.into_iter().map(|poll| Effect::Wake { poll }));
     }
 
     fn refused(&mut self, id: BatchId, cause: &PersistError, effects: &mut Vec<Effect>) {
@@ -1398,127 +1296,5 @@ impl ShardCore {
                 self.in_flight.end(id);
             }
         }
-    }
-}
-
-/// The writes with their places in the request. Writes to one item keep the client's order.
-fn sorted_by_item(writes: &[ItemWrite]) -> Vec<(usize, &ItemWrite)> {
-    let mut sorted: Vec<(usize, &ItemWrite)> = writes.iter().enumerate().collect();
-    sorted.sort_by(|(_, a), (_, b)| {
-        (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key))
-    });
-    sorted
-}
-
-/// The states with their decoded items, sorted by key. Several states of one item keep their order.
-fn decoded_by_item(states: &States) -> Vec<(&ItemState, Item<'_>)> {
-    let mut decoded: Vec<_> = states
-        .items
-        .iter()
-        .map(|state| (state, state.item()))
-        .collect();
-    decoded.sort_by(|(a, _), (b, _)| {
-        (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key))
-    });
-    decoded
-}
-
-fn decode_uncommitted(encoded: &Bytes) -> Item<'_> {
-    Item::decode(encoded).expect("the overlay holds only encoded items")
-}
-
-fn row_bytes(partition: &Partition, sort_key: &SortKey, item: &Item<'_>) -> usize {
-    partition.key.as_str().len() + sort_key.as_str().len() + item.encoded_bytes()
-}
-
-/// Other replicas receive the item's whole state, which shares its bytes with the row. If they
-/// received only the new value, a replica could hold a newer dot of a writer id without an older
-/// one. A token read there would then cover a value that was never read.
-fn state_to_send(put: &Write, new: &Item<'_>, context: &Context) -> Option<ItemState> {
-    let Write::PutItem {
-        partition,
-        sort_key,
-        row,
-        ..
-    } = put
-    else {
-        return None;
-    };
-    let partition = partition.clone();
-    let sort_key = sort_key.clone();
-    mutation!(MergeSentAsDelta => {
-        let mut delta = Item::empty();
-        let (dot, value) = new
-            .siblings()
-            .find(|(dot, _)| dot.time == row.changed().0)?;
-        delta.write(dot, context, value.borrowed());
-        return Some(ItemState::own(partition, sort_key, delta.encode().into()));
-    });
-    Some(ItemState::own(partition, sort_key, row.item()))
-}
-
-/// Uncommitted items by key, encoded. They share their bytes with the committer.
-#[derive(Clone, Debug, Default)]
-struct Overlay {
-    items: BTreeMap<ItemKey, (BatchId, Bytes)>,
-}
-
-impl Overlay {
-    fn get(&self, key: &ItemKey) -> Option<&Bytes> {
-        self.items.get(key).map(|(_, item)| item)
-    }
-
-    /// The batch that carries the item's newest state.
-    fn batch_of(&self, key: &ItemKey) -> Option<BatchId> {
-        self.items.get(key).map(|(batch, _)| *batch)
-    }
-
-    /// Adds the items that a batch stores or removes.
-    fn put_all(&mut self, batch: BatchId, writes: &[Write]) {
-        for write in writes {
-            let (partition, sort_key, item) = match write {
-                Write::PutItem {
-                    partition,
-                    sort_key,
-                    row,
-                    ..
-                } => (partition, sort_key, row.item()),
-                Write::RemoveItem {
-                    partition,
-                    sort_key,
-                    ..
-                } => (partition, sort_key, Item::empty().encode().into()),
-                Write::PutShardMeta { .. }
-                | Write::PutRegister { .. }
-                | Write::Outcomes { .. }
-                | Write::PutControl { .. }
-                | Write::EmptyChange
-                | Write::PutAdoptedHistory(_)
-                | Write::RaiseFormat(_)
-                | Write::Recount { .. }
-                | Write::Rebuild { .. } => continue,
-            };
-
-            let key = ItemKey {
-                partition: partition.hash,
-                sort_key: sort_key.clone(),
-            };
-            self.items.insert(key, (batch, item));
-        }
-    }
-
-    /// The batch is stored, so snapshots return the item now. It stays in the overlay if a later
-    /// batch has changed it again.
-    fn committed(&mut self, batch: BatchId, key: &ItemKey) {
-        if self.batch_of(key) == Some(batch) {
-            self.items.remove(key);
-        }
-        free_if_empty(&mut self.items);
-    }
-
-    /// Called when a batch is refused. Every later batch will be refused too, so only the stored
-    /// state remains.
-    fn clear(&mut self) {
-        self.items.clear();
     }
 }

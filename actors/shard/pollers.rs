@@ -1,8 +1,9 @@
 //! The pollers of one shard, indexed by what they watch.
 
-use super::{PollId, Watched};
+use super::{Effect, PollId, Watched};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{ItemKey, PartitionHash};
+use troupe_causality::Dot;
 use troupe_store::range::KeyRange;
 
 #[derive(Clone, Debug, Default)]
@@ -50,8 +51,20 @@ impl Pollers {
         }
     }
 
+    /// Wakes each poller that watches one of the changed items, once.
+    pub(super) fn wake(&self, changes: &[(Dot, ItemKey)], effects: &mut Vec<Effect>) {
+        if self.watched.is_empty() {
+            return;
+        }
+        let mut woken = BTreeSet::new();
+        changes
+            .iter()
+            .for_each(|(_, key)| self.collect(key, &mut woken));
+        effects.extend(woken.into_iter().map(|poll| Effect::Wake { poll }));
+    }
+
     /// Adds every poller that watches `key` to `woken`.
-    pub(super) fn collect(&self, key: &ItemKey, woken: &mut BTreeSet<PollId>) {
+    fn collect(&self, key: &ItemKey, woken: &mut BTreeSet<PollId>) {
         if let Some(polls) = self.by_item.get(key) {
             woken.extend(polls);
         }
@@ -65,9 +78,5 @@ impl Pollers {
 
     pub(super) fn len(&self) -> usize {
         self.watched.len()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.watched.is_empty()
     }
 }

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item};
+use troupe_store::Write;
 use troupe_store::outcomes::Outcomes;
 use troupe_store::segments::SegmentSet;
 
@@ -47,6 +48,24 @@ impl ItemState {
             sort_key,
             encoded,
         }
+    }
+
+    /// The state that `put` stores, if it stores an item. It shares its bytes with the row.
+    pub(super) fn stored_by(put: &Write) -> Option<ItemState> {
+        let Write::PutItem {
+            partition,
+            sort_key,
+            row,
+            ..
+        } = put
+        else {
+            return None;
+        };
+        Some(ItemState::own(
+            partition.clone(),
+            sort_key.clone(),
+            row.item(),
+        ))
     }
 
     pub fn item(&self) -> Item<'_> {
@@ -93,6 +112,20 @@ impl States {
 
     pub(super) fn segments(&self) -> SegmentSet {
         SegmentSet::of(self.items.iter().map(|state| state.partition.hash))
+    }
+
+    /// The states with their decoded items, sorted by key. Several states of one item keep their
+    /// order.
+    pub(super) fn decoded_by_item(&self) -> Vec<(&ItemState, Item<'_>)> {
+        let mut decoded: Vec<_> = self
+            .items
+            .iter()
+            .map(|state| (state, state.item()))
+            .collect();
+        decoded.sort_by(|(a, _), (b, _)| {
+            (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key))
+        });
+        decoded
     }
 
     /// The items, in which each value that `other` has under the same dot is replaced by a `part`

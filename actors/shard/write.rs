@@ -252,6 +252,15 @@ pub fn quota_charge(
     }
 }
 
+/// The writes with their places in the request. Writes to one item keep the client's order.
+pub(super) fn sorted_by_item(writes: &[ItemWrite]) -> Vec<(usize, &ItemWrite)> {
+    let mut sorted: Vec<(usize, &ItemWrite)> = writes.iter().enumerate().collect();
+    sorted.sort_by(|(_, a), (_, b)| {
+        (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key))
+    });
+    sorted
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

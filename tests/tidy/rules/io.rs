@@ -199,7 +199,7 @@ fn io_in_a_shell_and_words_about_io_are_not_found() {
         "use actix::Actor; impl Actor for A {} std::thread::spawn(f)",
         0,
     );
-    check(rule, "actors/shard/handle.rs", "use actix::Addr;", 0);
+    check(rule, "actors/shard/handle/mod.rs", "use actix::Addr;", 0);
     check(
         rule,
         "actors/store/lmdb/mod.rs",

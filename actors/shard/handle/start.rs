@@ -1,0 +1,163 @@
+//! Opens the shards from their stored rows, and starts their actors.
+
+use super::{ShardParts, Shards, ShardsInner, thread_of};
+use crate::actor::{ShardActor, ShardServices};
+use crate::batch_sender::BatchSender;
+use crate::published::Publisher;
+use crate::register::Register;
+use crate::row_check::RowChecker;
+use crate::{Event, ShardCore};
+use rand::Rng;
+use siphasher::sip::SipHasher13;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use troupe_base::change_signal::ChangeSignal;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::WATERMARK_STEP_MS;
+use troupe_store::readers::Readers;
+use troupe_store::segments::SegmentSet;
+use troupe_store::{ShardMeta, Snapshot, Store, StoreError};
+
+impl Shards {
+    /// Starts every shard of the ring. `rng` seeds the shards' writer ids.
+    ///
+    /// # Errors
+    /// [`StoreError`] if a shard's row cannot be read.
+    pub fn start(parts: ShardParts, rng: &mut dyn Rng) -> Result<Shards, StoreError> {
+        let mut inner = ShardsInner::new(&parts, rng);
+        let services = inner.services();
+        let threads = parts.threads;
+
+        let mut by_arbiter: Vec<Vec<_>> = threads.iter().map(|_| Vec::new()).collect();
+        for shard in ShardIndex::all() {
+            let core = inner.open_core(shard, parts.node, rng)?;
+            let publisher = Publisher::new(
+                &core,
+                inner.status_changed.clone(),
+                Arc::clone(&inner.proposal_accepted),
+            );
+            inner.published.push(Arc::clone(publisher.shared()));
+
+            let sorted = Arc::clone(&inner.sorted[shard.index()]);
+            let (queue, start) =
+                ShardActor::prepare(shard, core, services.clone(), publisher, sorted);
+            inner.queues.push(queue);
+            by_arbiter[thread_of(shard, threads.len())].push(start);
+        }
+
+        inner.change_logs.seed(rng.next_u64());
+
+        // The shards of one thread share a sender.
+        for (arbiter, starts) in threads.iter().zip(by_arbiter) {
+            let peers = Arc::clone(&parts.peers);
+            let committer = parts.committer.clone();
+            arbiter.spawn_fn(move || {
+                let sender = Rc::new(BatchSender::new(peers, committer));
+                for start in starts {
+                    start(Rc::clone(&sender));
+                }
+            });
+        }
+
+        Ok(Shards {
+            inner: Arc::new(inner),
+        })
+    }
+}
+
+impl ShardsInner {
+    /// All that the shards share. The caller adds the queue and the published state of each.
+    fn new(parts: &ShardParts, rng: &mut dyn Rng) -> ShardsInner {
+        let readers = Readers::default();
+        let row_checker = RowChecker::new(Arc::clone(&parts.has_peers), readers.clone());
+
+        ShardsInner {
+            queues: Vec::new(),
+            sorted: ShardIndex::all().map(|_| Arc::default()).collect(),
+            published: Vec::new(),
+            arbiters: parts.threads.clone(),
+            store: Arc::clone(&parts.store),
+            committer: parts.committer.clone(),
+            peers: Arc::clone(&parts.peers),
+            pollers: Arc::default(),
+            status_changed: ChangeSignal::default(),
+            next_poll: AtomicU64::new(0),
+            change_logs: Arc::default(),
+            may_vote: Arc::clone(&parts.may_vote),
+            may_read: Arc::clone(&parts.may_read),
+            quotas: Arc::clone(&parts.quotas),
+            row_checker: Arc::new(row_checker),
+            readers,
+            time: parts.clock.clone(),
+            limits: parts.limits,
+            proposal_accepted: Arc::default(),
+            random: SipHasher13::new_with_keys(rng.next_u64(), rng.next_u64()),
+            drawn: AtomicU64::new(0),
+            client_requests: Box::default(),
+        }
+    }
+
+    fn services(&self) -> ShardServices {
+        ShardServices {
+            store: Arc::clone(&self.store),
+            committer: self.committer.clone(),
+            poller_gauge: Arc::clone(&self.pollers),
+            row_checker: Arc::clone(&self.row_checker),
+            change_logs: Arc::clone(&self.change_logs),
+            time: self.time.clone(),
+        }
+    }
+
+    /// Opens a shard from its stored row and register, either of which may be damaged.
+    fn open_core(
+        &self,
+        shard: ShardIndex,
+        node: NodeId,
+        rng: &mut dyn Rng,
+    ) -> Result<ShardCore, StoreError> {
+        let store = &*self.store;
+        let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
+            Err(error @ StoreError::Corrupt { .. }) => {
+                log::error!("{error}: the shard is compared with its other replicas");
+                // Above every serial number that the shard can have used. Serial numbers may run
+                // ahead of the wall clock.
+                let watermark = self.time.now().estimate.0 + WATERMARK_STEP_MS;
+                let meta = ShardMeta::new(store.epoch(), Vec::new(), watermark);
+                (Some(meta), true)
+            }
+            meta => (meta?, false),
+        };
+
+        let mut seed = [0; 32];
+        rng.fill_bytes(&mut seed);
+        let fence = self.committer.fresh_fence();
+        let mut core = ShardCore::open(shard, node, meta, store.epoch(), self.limits, fence, seed);
+        core.restore_register(stored_register(store, shard)?);
+        if is_damaged {
+            core.step(Event::Distrusted);
+        }
+
+        // An empty shard needs no row check. A damaged one may still have items that no
+        // partition accounts for.
+        if !is_damaged && !store.digests().holds_any(shard) {
+            self.row_checker.set_verified(shard, SegmentSet::ALL);
+        }
+        Ok(core)
+    }
+}
+
+/// The stored register of a shard; `None` if its row is damaged.
+fn stored_register(store: &dyn Store, shard: ShardIndex) -> Result<Option<Register>, StoreError> {
+    let register = match store.snapshot()?.register(shard) {
+        Ok(row) => row.map_or(Some(Register::default()), Register::decode),
+        Err(StoreError::Corrupt { .. }) => None,
+        Err(error) => return Err(error),
+    };
+    if register.is_none() {
+        log::error!(
+            "the register of shard {shard} is damaged: the shard is compared with its other replicas"
+        );
+    }
+    Ok(register)
+}

@@ -1,0 +1,97 @@
+//! What background jobs read of the shards. It is a trait, so that their tests need no actors.
+
+use super::Shards;
+use crate::clock::Moment;
+use crate::completeness::ReplicaStatus;
+use crate::published::View;
+use crate::register::Register;
+use std::collections::BTreeSet;
+use troupe_base::ids::{ShardIndex, WriterId};
+use troupe_store::segments::SegmentSet;
+use troupe_store::{Store, StoreError, StoreSnapshot};
+
+/// A node's shards and their stores.
+pub trait StoredShards {
+    fn store(&self) -> &dyn Store;
+
+    /// A snapshot of a shard with the clock that belongs to it.
+    ///
+    /// # Errors
+    /// [`StoreError`] if no snapshot can be taken, or the row check finds a fault. After a start,
+    /// that check reads the whole shard first.
+    fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError>;
+
+    /// Like [`StoredShards::view`], for a caller that relies on the absence of rows only in some
+    /// segments.
+    ///
+    /// # Errors
+    /// As [`StoredShards::view`].
+    fn view_of(
+        &self,
+        shard: ShardIndex,
+        _: SegmentSet,
+    ) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        self.view(shard)
+    }
+
+    /// The [`crate::RoundEnd::began`] of a round that begins now.
+    fn moment(&self, shard: ShardIndex) -> Moment;
+
+    /// Whether the shard's answers count towards a read's quorum.
+    fn may_vote(&self, shard: ShardIndex) -> bool;
+
+    /// The status that the shard has published.
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus;
+
+    /// The writer ids with values in flight to or from this replica.
+    fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId>;
+
+    /// The shard's register, with everything that it has promised or accepted.
+    fn register(&self, shard: ShardIndex) -> Register;
+
+    /// A time up to which all conditional writes are known to be finished.
+    fn finished(&self, shard: ShardIndex) -> u64;
+}
+
+impl StoredShards for Shards {
+    fn store(&self) -> &dyn Store {
+        &**Shards::store(self)
+    }
+
+    fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        self.view_of(shard, SegmentSet::ALL)
+    }
+
+    fn view_of(
+        &self,
+        shard: ShardIndex,
+        segments: SegmentSet,
+    ) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        self.verify_rows_here(shard, segments);
+        Shards::view(self, shard, segments)
+    }
+
+    fn moment(&self, shard: ShardIndex) -> Moment {
+        self.published(shard).moment()
+    }
+
+    fn may_vote(&self, shard: ShardIndex) -> bool {
+        Shards::may_vote(self, shard)
+    }
+
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus {
+        Shards::status(self, shard)
+    }
+
+    fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId> {
+        self.published(shard).under_way()
+    }
+
+    fn register(&self, shard: ShardIndex) -> Register {
+        Shards::register(self, shard)
+    }
+
+    fn finished(&self, shard: ShardIndex) -> u64 {
+        self.published(shard).finished()
+    }
+}

@@ -1,0 +1,274 @@
+//! Requests that change rows: writes, merges and removals.
+
+use super::Shards;
+use super::prefetch::{all_in_memory, in_memory};
+use crate::request::{ShardRequest, Tally};
+use crate::{BatchPart, ItemWrite, Quota, Removal, States, WriteError, WritePlan, WrittenVersion};
+use std::sync::Arc;
+use tokio::sync::oneshot;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{BucketId, Partition, ShardIndex, SortKey};
+use troupe_base::request_context::TimedWrite;
+use troupe_store::schedule::ScheduleKey;
+use troupe_store::totals::Growth;
+use troupe_store::{Snapshot, StoreSnapshot, prefetch_writes};
+
+impl Shards {
+    /// Writes items of one shard in one transaction, and returns once the plan's quorum is durable.
+    /// A write that times out, or whose future is dropped, may still be stored.
+    pub async fn write(
+        &self,
+        shard: ShardIndex,
+        writes: Arc<Vec<ItemWrite>>,
+        plan: WritePlan,
+    ) -> Result<Vec<WrittenVersion>, WriteError> {
+        self.count_client_request();
+        self.admit_write(shard, ItemWrite::segments(&writes))
+            .await?;
+        in_memory(self.fetch_writes(&writes)).await?;
+
+        let expiry_time = self.time().now();
+        let plan = WritePlan {
+            quota: self.quota_of(&writes, plan.quota),
+            expiry_time,
+            ..plan
+        };
+
+        let timing = TimedWrite::begin();
+        let request = |answer| ShardRequest::Write {
+            writes,
+            plan,
+            timing: timing.clone(),
+            answer,
+        };
+        let outcome = self.commit(shard, request).await;
+        if let Some(timing) = timing {
+            timing.answered();
+        }
+        outcome
+    }
+
+    /// Like [`Shards::write`] for each part of one client's batch, but wakes the caller only once.
+    /// Returns the outcomes in the order of the parts.
+    pub async fn write_all(
+        &self,
+        parts: &[BatchPart],
+        plan: WritePlan,
+    ) -> Vec<Result<Vec<WrittenVersion>, WriteError>> {
+        self.count_client_request();
+        let fetches = parts
+            .iter()
+            .map(|part| self.fetch_writes(&part.writes))
+            .collect();
+        if let Err(error) = all_in_memory(fetches).await {
+            return parts.iter().map(|_| Err(error.clone())).collect();
+        }
+
+        let quota = parts
+            .first()
+            .and_then(|part| self.quota_of(&part.writes, plan.quota));
+        let plan = WritePlan {
+            quota,
+            expiry_time: self.time().now(),
+            ..plan
+        };
+
+        let (tally, answers) = Tally::new(parts.len());
+        let timing = TimedWrite::begin();
+        for (BatchPart { shard, writes }, answer) in parts.iter().zip(answers) {
+            let writes = Arc::clone(writes);
+            let plan = plan.clone();
+            let timing = timing.clone();
+            self.send_or_refuse(*shard, answer, |answer| ShardRequest::Write {
+                writes,
+                plan,
+                timing,
+                answer,
+            });
+        }
+        // The plan holds a layout, which would delay a layout change for as long as this waits.
+        drop(plan);
+
+        let outcomes = tally.outcomes(&*self.inner.peers).await;
+        if let Some(timing) = timing {
+            timing.answered();
+        }
+        outcomes
+    }
+
+    /// A dry run of [`Shards::write`], which a batch over several shards does at all of them first.
+    /// Returns how much of the bucket's quota the writes need.
+    ///
+    /// # Errors
+    /// The error that [`Shards::write`] would return.
+    pub async fn check(
+        &self,
+        shard: ShardIndex,
+        writes: Arc<Vec<ItemWrite>>,
+        plan: WritePlan,
+    ) -> Result<Growth, WriteError> {
+        self.admit_write(shard, ItemWrite::segments(&writes))
+            .await?;
+        in_memory(self.fetch_writes(&writes)).await?;
+
+        let (answer, answered) = oneshot::channel();
+        let plan = WritePlan {
+            quota: self.quota_of(&writes, plan.quota),
+            expiry_time: self.time().now(),
+            ..plan
+        };
+        self.reserve(shard)?.send(Box::new(ShardRequest::Check {
+            writes,
+            plan,
+            answer,
+        }));
+        answered.await.unwrap_or(Err(WriteError::Stopping))
+    }
+
+    /// For each part of one client's batch, whether a dry run could find no reason to refuse it:
+    /// its items have no rows, its shard's queue is not full, and its bucket has no quota.
+    pub async fn can_skip_check(&self, parts: &[&BatchPart]) -> Vec<bool> {
+        let fetches = parts
+            .iter()
+            .map(|part| self.fetch_writes(&part.writes))
+            .collect();
+        if all_in_memory(fetches).await.is_err() {
+            return vec![false; parts.len()];
+        }
+
+        let has_quota = parts
+            .first()
+            .is_some_and(|part| self.quota_of(&part.writes, None).is_some());
+        // One snapshot, so that the batch is read as of one moment.
+        let snapshot = self.store().snapshot().ok();
+        let is_new = |write: &ItemWrite| {
+            let item = snapshot.as_ref()?.stored_item(&write.key()).ok()?;
+            Some(item.is_none())
+        };
+
+        let can_skip = |part: &&BatchPart| {
+            let has_capacity = self.queue(part.shard).capacity() > 0;
+            !has_quota
+                && has_capacity
+                && part
+                    .writes
+                    .iter()
+                    .all(|write| is_new(write).unwrap_or(false))
+        };
+        parts.iter().map(can_skip).collect()
+    }
+
+    /// The quota of the one bucket that a request writes to, together with that of its `caller`.
+    pub fn quota_of(&self, writes: &[ItemWrite], caller: Option<Quota>) -> Option<Quota> {
+        self.quota(writes.first()?.partition.bucket)
+            .into_iter()
+            .chain(caller)
+            .reduce(Quota::and)
+    }
+
+    /// The quota of a bucket, if it has one.
+    pub fn quota(&self, bucket: BucketId) -> Option<Quota> {
+        (self.inner.quotas)(bucket)
+    }
+
+    /// Merges another replica's states of one shard in one transaction, and returns once they are
+    /// durable.
+    ///
+    /// # Errors
+    /// [`WriteError`]. The caps on the values and bytes of an item never refuse a merge.
+    pub async fn merge(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
+        in_memory(self.fetch_states(&states)).await?;
+        self.commit(shard, |answer| ShardRequest::Merge { states, answer })
+            .await
+            .map(drop)
+    }
+
+    /// Like [`Shards::merge`] for several shards, but wakes the caller only once. Returns the
+    /// outcomes in the order of the merges.
+    pub(crate) async fn merge_all(
+        &self,
+        merges: Vec<(ShardIndex, States)>,
+    ) -> Vec<Result<(), WriteError>> {
+        self.count_client_request();
+        let fetches = merges
+            .iter()
+            .map(|(_, states)| self.fetch_states(states))
+            .collect();
+        if let Err(error) = all_in_memory(fetches).await {
+            return merges.iter().map(|_| Err(error.clone())).collect();
+        }
+
+        let (tally, answers) = Tally::new(merges.len());
+        for ((shard, states), answer) in merges.into_iter().zip(answers) {
+            self.send_or_refuse(shard, answer, |answer| ShardRequest::Merge {
+                states,
+                answer,
+            });
+        }
+
+        tally
+            .outcomes(&*self.inner.peers)
+            .await
+            .into_iter()
+            .map(|outcome| outcome.map(drop))
+            .collect()
+    }
+
+    /// Replaces damaged rows of one shard in one transaction, and returns once that is durable.
+    /// [`crate::ShardCore::stage_replacement`] has the requirements on `states`.
+    ///
+    /// # Errors
+    /// As [`Shards::merge`].
+    pub async fn replace_damaged_rows(
+        &self,
+        shard: ShardIndex,
+        states: States,
+    ) -> Result<(), WriteError> {
+        in_memory(self.fetch_states(&states)).await?;
+        self.commit(shard, |answer| ShardRequest::Replace { states, answer })
+            .await
+            .map(drop)
+    }
+
+    /// Removes those of the rows that [`Removal`] allows, and returns once they are gone from the
+    /// disk.
+    pub async fn remove(
+        &self,
+        shard: ShardIndex,
+        why: Removal,
+        rows: Vec<(Partition, SortKey)>,
+    ) -> Result<(), WriteError> {
+        let prefetch = |rows: &Vec<(Partition, SortKey)>, snapshot: &StoreSnapshot<'_>| {
+            prefetch_writes(
+                snapshot,
+                rows.iter()
+                    .map(|(partition, sort_key)| (partition, sort_key)),
+            );
+        };
+        in_memory(self.fetch(|| rows.clone(), prefetch)).await?;
+        self.commit(shard, |answer| ShardRequest::Remove { why, rows, answer })
+            .await
+            .map(drop)
+    }
+
+    /// Deletes the values that are due at `upto` in the items that `rows` name, and returns once
+    /// that is durable.
+    pub async fn expire(
+        &self,
+        shard: ShardIndex,
+        upto: WallMs,
+        rows: Vec<ScheduleKey>,
+    ) -> Result<(), WriteError> {
+        let prefetch = |rows: &Vec<ScheduleKey>, snapshot: &StoreSnapshot<'_>| {
+            for row in rows {
+                let _ = snapshot.is_scheduled(row);
+                let _ = snapshot.partition(row.item.partition);
+                let _ = snapshot.stored_item(&row.item);
+            }
+        };
+        in_memory(self.fetch(|| rows.clone(), prefetch)).await?;
+        self.commit(shard, |answer| ShardRequest::Expire { upto, rows, answer })
+            .await
+            .map(drop)
+    }
+}
