@@ -1,17 +1,26 @@
 //! The cluster's time, by which values and credentials expire. One wrong clock ends nothing early.
 //!
 //! [`ClusterTime`] tells it, [`ClockCore`] keeps the clocks, and [`ClusterClock`] is the handle
-//! that reads this machine's clocks for it.
+//! that reads this machine's clocks for it. `docs/design/time.md` gives the reasons.
+//!
+//! ```text
+//! own.rs   this node's clock ─┬─▶ core.rs ────────▶ estimate.rs ─▶ bounds.rs
+//! peer.rs  a peer's clock ────┘   sleeps, pauses    medians        what callers get
+//! ```
 
+mod bounds;
 mod core;
+mod estimate;
 mod own;
+mod peer;
 #[cfg(test)]
 mod tests;
 
-pub use self::core::{
-    ClockCore, ClockEstimate, ClockReport, ClusterTime, ReportSource, TimeUnknown, majority_time,
-};
+pub use self::bounds::{ClusterTime, TimeUnknown};
+pub use self::core::ClockCore;
+pub use self::estimate::{ClockEstimate, majority_time};
 pub use self::own::{ClockReading, SavedTime, UntrustedClock};
+pub use self::peer::{ClockReport, ReportSource};
 
 use super::clock::{WallMs, monotonic_now, wall_now};
 use super::ids::NodeId;
@@ -60,7 +69,7 @@ impl ClusterClock {
     }
 
     /// See [`ClockEstimate::pauses`].
-    pub fn pauses(&self) -> u64 {
+    pub(crate) fn pauses(&self) -> u64 {
         self.shared.estimate.load().pauses()
     }
 
