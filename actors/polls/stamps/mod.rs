@@ -2,17 +2,39 @@
 //!
 //! The answers to a read say how far each store has come. While those continue the timelines of
 //! the stamp, nothing can have been lost, and no further message is needed. Otherwise the replicas
-//! are asked what they vouch for.
+//! are asked what they vouch for, and `core.rs` judges their answers.
+//!
+//! The [`StampState`] says when a renewal asks. It begins as `Unchecked`.
+//!
+//! | from | when | to | in |
+//! |---|---|---|---|
+//! | any | a renewal has made a stamp | `Checked` | `renew` |
+//! | `Checked` | the next stamp will leave out a silent replica | `Unchecked` | `renew` |
+//! | `Checked` | the replicas are asked, which may fail | `Unchecked` | `renew` |
+//! | any | the live layout versions have changed | `Doubted` | `take_scope` |
+//! | any | no read precedes the renewal | `Doubted` | `ask_next_time` |
+//!
+//! The next stamp names at most one change for each replica:
+//!
+//! | the replica | the change | in |
+//! |---|---|---|
+//! | continues the timeline of the stamps | its last | `next_change` |
+//! | does not, and is complete wherever it is read | its last | `next_change` |
+//! | does not, and is recovering | the old one | `next_change` |
+//! | is silent, but has shown the old change over its present link | the old one | `kept_change` |
+//! | cannot be reached, and reads need no majority | the old one | `kept_change` |
+//! | is silent otherwise | none | `kept_change` |
 
 mod core;
+mod held;
 
 use self::core::{Verdict, Witness, Witnesses, has_quorum, is_vouched, judge, needed};
+use self::held::{HeldStamp, HeldStamps};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::HISTORY_ENTRIES_MAX;
-use troupe_base::mutation;
 use troupe_causality::{Frontier, HistoryStamp, NodeTag, StoreChange};
 use troupe_control::layout::{Layout, ReplicaSet, ShardSet};
 use troupe_quorum::ReadError;
@@ -27,21 +49,44 @@ type LastChanges = BTreeMap<NodeId, StoreChange>;
 pub struct StampKeeper {
     router: Arc<Router>,
     shards: ShardSet,
-    /// What the subscriber holds, each for some shards. After a renewal it is one for all.
-    stamps: Vec<HeldStamp>,
+    stamps: HeldStamps,
+    state: StampState,
     /// Earlier answers of peers may be from before a rollback.
     since: HeardMark,
     scope: Option<Scope>,
-    must_ask: bool,
-    must_advance: bool,
+    next_page: NextPage,
     gaps: Gaps,
 }
 
-struct HeldStamp {
-    stamp: HistoryStamp,
-    shards: ShardSet,
-    /// Those of them in which the subscriber resumes from the cursor that came with this stamp.
-    cursors: ShardSet,
+/// How far the answers to a read can confirm the subscriber's stamps. In any state, the replicas are
+/// asked if a shard is moving, or if an answer does not continue its timeline.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum StampState {
+    /// The last renewal has made the stamp for the present replicas. The answers are enough.
+    Checked,
+    /// The stamps may be of other replicas. The answers are enough if they are a quorum of each
+    /// replica set, and the stamps name no other nodes.
+    Unchecked,
+    /// The answers prove nothing, so the replicas are asked.
+    Doubted,
+}
+
+impl StampState {
+    /// Goes from `Checked` to `Unchecked`. Any other state stays.
+    fn uncheck(&mut self) {
+        if *self == StampState::Checked {
+            *self = StampState::Unchecked;
+        }
+    }
+}
+
+/// What the subscriber gets with the next stamp.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum NextPage {
+    /// Changes, if there are any. It counts as idle until [`StampKeeper::advance`].
+    Changes,
+    /// A part of a listing. It counts as having received something.
+    Listing,
 }
 
 /// The shards in which a subscriber cannot go on, because the store lacks what it had at a read.
@@ -94,11 +139,11 @@ impl StampKeeper {
         StampKeeper {
             router: Arc::clone(router),
             shards,
-            stamps: Vec::new(),
+            stamps: HeldStamps::default(),
+            state: StampState::Unchecked,
             since: router.history().mark(),
             scope: None,
-            must_ask: false,
-            must_advance: false,
+            next_page: NextPage::Changes,
             gaps: Gaps::default(),
         }
     }
@@ -106,31 +151,17 @@ impl StampKeeper {
     /// Adds the stamps that the subscriber has brought for some of its shards. The first came with
     /// its cursor.
     pub(crate) fn add(&mut self, shards: ShardSet, stamps: &[HistoryStamp]) {
-        let mut cursors = shards;
-        for stamp in stamps {
-            match self.stamps.iter_mut().find(|held| held.stamp == *stamp) {
-                Some(held) => {
-                    held.shards.extend_with(&shards);
-                    held.cursors.extend_with(&cursors);
-                }
-                None => self.stamps.push(HeldStamp {
-                    stamp: stamp.clone(),
-                    shards,
-                    cursors,
-                }),
-            }
-            cursors = ShardSet::default();
-        }
+        self.stamps.add(shards, stamps);
     }
 
     /// For a renewal that follows no read, and so has no answers to go by.
     pub(crate) fn ask_next_time(&mut self) {
-        self.must_ask = true;
+        self.state = StampState::Doubted;
     }
 
     /// For the page of a listing, which shows deletions even if it has no item.
     pub(crate) fn advance_next_time(&mut self) {
-        self.must_advance = true;
+        self.next_page = NextPage::Listing;
     }
 
     /// Makes a stamp that was just renewed cover the items that are sent with it.
@@ -155,26 +186,21 @@ impl StampKeeper {
         }
 
         let layout = self.router.layout();
-        let versions = (layout.oldest_live(), layout.version().number);
-        // What was heard of a former replica may be from before it handed its shards over.
-        self.must_ask |= self
-            .scope
-            .as_ref()
-            .is_some_and(|it| it.versions != versions);
-        let known = self.scope.take().filter(|it| it.versions == versions);
-        let mut scope = known.unwrap_or_else(|| self.scope_in(&layout));
+        let mut scope = self.take_scope(&layout);
 
         let mut heard = self.heard(&scope);
         let is_dropped = |node: &NodeId| {
             !heard.contains_key(node)
-                && self.named(*node).next().is_some()
+                && self.stamps.newest_named(*node).is_some()
                 && self.kept_change(&layout, *node).is_none()
         };
         if scope.nodes.iter().any(is_dropped) {
+            self.state.uncheck();
             scope.needed = None;
         }
 
         if self.needs_witnesses(&layout, &scope, &heard) {
+            self.state.uncheck();
             // Boxed, so that a waiting subscriber does not carry the memory for it.
             heard = Box::pin(self.check(&layout, &scope)).await?;
         }
@@ -182,8 +208,8 @@ impl StampKeeper {
         let stamp = self.next_stamp(&layout, &mut scope, heard);
         self.hold(&stamp);
         self.scope = Some(scope);
-        self.must_ask = false;
-        self.must_advance = false;
+        self.state = StampState::Checked;
+        self.next_page = NextPage::Changes;
         self.gaps
             .error()
             .map_or(Ok(stamp), |error| Err(error.into()))
@@ -221,21 +247,15 @@ impl StampKeeper {
         self.add(self.shards, std::slice::from_ref(stamp));
     }
 
-    /// A frontier of the subscriber's stamps that covers all that it holds, if there is one.
-    fn last_received(&self) -> Option<&Frontier> {
-        mutation!(IdleReadCountsAsReceived => return None);
-        if self.must_advance {
-            return None;
+    /// The scope of the last renewal if it still holds, or else a new one.
+    fn take_scope(&mut self, layout: &Layout) -> Scope {
+        match self.scope.take() {
+            Some(scope) if scope.versions == live_versions(layout) => return scope,
+            // What was heard of a former replica may be from before it handed its shards over.
+            Some(_) => self.state = StampState::Doubted,
+            None => debug_assert_ne!(self.state, StampState::Checked, "a renewal leaves a scope"),
         }
-
-        let is_last = |frontier: &&Frontier| {
-            let mut others = self.stamps.iter().map(|held| held.stamp.received());
-            others.all(|other| other == *frontier || frontier.continues(other))
-        };
-        let of_all_shards = self.stamps.iter().filter(|held| held.shards == self.shards);
-        of_all_shards
-            .map(|held| held.stamp.received())
-            .find(is_last)
+        self.scope_in(layout)
     }
 
     fn scope_in(&self, layout: &Layout) -> Scope {
@@ -243,7 +263,7 @@ impl StampKeeper {
         let nodes: BTreeSet<NodeId> = sets.flat_map(|set| set.nodes.iter().copied()).collect();
         let is_moving = |shard| layout.write_sets(shard).len() > 1;
         Scope {
-            versions: (layout.oldest_live(), layout.version().number),
+            versions: live_versions(layout),
             nodes: nodes.into_iter().collect(),
             is_moving: self.shards.indexes().any(is_moving),
             needed: None,
@@ -264,14 +284,25 @@ impl StampKeeper {
         scope.nodes.iter().filter_map(last).collect()
     }
 
-    /// The changes that the subscriber's stamps name for `node`.
-    fn named(&self, node: NodeId) -> impl Iterator<Item = StoreChange> {
-        let stamps = self.stamps.iter();
-        stamps.filter_map(move |held| held.stamp.read.change_at(node))
-    }
+    /// What the next stamp names for a replica that was asked, and whose last change is `last`.
+    fn next_change(
+        &self,
+        layout: &Layout,
+        witnesses: &Witnesses,
+        node: NodeId,
+        last: StoreChange,
+    ) -> Option<StoreChange> {
+        if self.stamps.are_continued(node, last) {
+            return Some(last);
+        }
 
-    fn newest_named(&self, node: NodeId) -> Option<StoreChange> {
-        self.named(node).max_by_key(|it| it.commit_number)
+        // A replica that is recovering lacks what its old change stands for, so that one stays.
+        let incomplete = self.shards.without(&witnesses.get(&node)?.complete);
+        let is_read = |shard| layout.read_set(shard).nodes.contains(&node);
+        if incomplete.indexes().any(is_read) {
+            return self.stamps.newest_named(node);
+        }
+        Some(last)
     }
 
     /// What the next stamp names for a replica that has not answered.
@@ -283,34 +314,31 @@ impl StampKeeper {
     fn kept_change(&self, layout: &Layout, node: NodeId) -> Option<StoreChange> {
         let set = layout.read_set(ShardIndex::FIRST);
         let is_needed = set.read_quorum < set.majority() && self.router.nearest(&[node]).is_empty();
-        self.newest_named(node)
+        self.stamps
+            .newest_named(node)
             .filter(|named| is_needed || self.router.history().has_heard_of(node, *named))
-    }
-
-    fn is_continued(&self, node: NodeId, last: StoreChange) -> bool {
-        self.named(node).all(|named| last.continues(named))
     }
 
     fn needs_witnesses(&self, layout: &Layout, scope: &Scope, heard: &LastChanges) -> bool {
         // No read asks the future replicas of a shard, but the stamp must name them.
-        if self.must_ask || scope.is_moving {
+        if scope.is_moving {
             return true;
         }
-        if !heard.iter().all(|(node, it)| self.is_continued(*node, *it)) {
+        if !heard
+            .iter()
+            .all(|(node, last)| self.stamps.are_continued(*node, *last))
+        {
             return true;
-        }
-        let has_same_replicas = scope.needed.is_some();
-        if has_same_replicas {
-            return false;
         }
 
-        let is_replica = |tag: NodeTag| scope.nodes.iter().any(|node| NodeTag::of(*node) == tag);
-        let names_replicas = |held: &HeldStamp| {
-            let read = &held.stamp.read;
-            *read != Frontier::GONE && read.changes.iter().all(|(tag, _)| is_replica(*tag))
-        };
-        let is_heard = |set: &ReplicaSet| count_in(set, heard) >= set.read_quorum;
-        !self.stamps.iter().all(names_replicas) || !self.write_sets(layout).all(is_heard)
+        match self.state {
+            StampState::Checked => false,
+            StampState::Unchecked => {
+                let is_heard = |set: &ReplicaSet| count_in(set, heard) >= set.read_quorum;
+                !self.stamps.name_only(&scope.nodes) || !self.write_sets(layout).all(is_heard)
+            }
+            StampState::Doubted => true,
+        }
     }
 
     /// Asks the replicas, and sets `gaps`. Returns the next stamp's changes of those that answer.
@@ -343,23 +371,8 @@ impl StampKeeper {
         }
         self.gaps = gaps;
 
-        // A replica that is recovering lacks what its old change stands for, so that one stays.
-        let next_change = |(node, last): (NodeId, StoreChange)| {
-            if self.is_continued(node, last) {
-                return Some((node, last));
-            }
-            let incomplete = self.shards.without(&witnesses.get(&node)?.complete);
-            let is_read = |shard| layout.read_set(shard).nodes.contains(&node);
-            match incomplete.indexes().any(is_read) {
-                true => Some((node, self.newest_named(node)?)),
-                false => Some((node, last)),
-            }
-        };
-        Ok(self
-            .heard(scope)
-            .into_iter()
-            .filter_map(next_change)
-            .collect())
+        let next = |(node, last)| Some((node, self.next_change(layout, &witnesses, node, last)?));
+        Ok(self.heard(scope).into_iter().filter_map(next).collect())
     }
 
     /// Asks all replicas. It gives up on a slow one only if the others show that nothing is lost.
@@ -411,7 +424,7 @@ impl StampKeeper {
         witnesses: &Witnesses,
     ) -> Vec<(ShardIndex, &HeldStamp, Verdict)> {
         let mut losses = Vec::new();
-        for held in &self.stamps {
+        for held in self.stamps.iter() {
             for shard in held.shards.indexes() {
                 let verdict = judge(&held.stamp.read, shard, layout.read_set(shard), witnesses);
                 if verdict != Verdict::Contained {
@@ -444,16 +457,24 @@ impl StampKeeper {
         };
         scope.needed = Some((changes.len(), needed));
 
+        let idle_since = match self.next_page {
+            NextPage::Changes => self.stamps.last_received(&self.shards).cloned(),
+            NextPage::Listing => None,
+        };
         let tagged = |(node, change)| (NodeTag::of(node), change);
         HistoryStamp {
             read: Frontier {
                 changes: changes.into_iter().map(tagged).collect(),
                 needed,
             },
-            idle_since: self.last_received().cloned(),
+            idle_since,
             issued: self.router.shards().time().now().earliest,
         }
     }
+}
+
+fn live_versions(layout: &Layout) -> (u64, u64) {
+    (layout.oldest_live(), layout.version().number)
 }
 
 /// How many replicas of `set` are among `nodes`.
