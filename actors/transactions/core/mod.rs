@@ -29,12 +29,15 @@
 //!      └─ pause ◀─ outbid                     stalled, superseded ─▶ fail ─▶ settled or give_up
 //! ```
 //!
-//! `proposal.rs` has the states of the group's proposal, which outlasts these phases.
+//! The leader's ballot and the group's proposal outlast these phases. `ballot.rs` and `proposal.rs`
+//! have their states.
 //!
 //! Each `mutation!` is a bug that only tests switch on. Skip them when you read.
 
+mod ballot;
 mod proposal;
 
+use self::ballot::BallotState;
 use self::proposal::{GroupProposal, ProposalState};
 use crate::apply::LeaderTime;
 use crate::group::{Evaluation, MergedItems, Predecessor, QueuedTransaction, TransactionGroup};
@@ -57,8 +60,7 @@ use troupe_shard::{
 /// What a leader remembers from one group to the next. It may be forgotten at any time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LeaderTerm {
-    /// A ballot that a majority has promised, and under which no proposal is open.
-    ballot: Option<RegisterBallot>,
+    ballot: BallotState,
     /// The number in all its ballots, or 0 before the first decision.
     leader: u64,
     /// The highest round that the leader has seen.
@@ -175,7 +177,7 @@ pub struct Decision {
     plan: DecisionPlan,
     term: LeaderTerm,
     group: TransactionGroup,
-    /// The ballot of the present attempt. It is also in `term` while it may carry a new proposal.
+    /// The ballot of the present attempt. `term` has its state.
     ballot: RegisterBallot,
     ballots_since_pause: u32,
     pauses_made: usize,
@@ -278,8 +280,8 @@ impl Decision {
     ) -> (Decision, Vec<Effect>) {
         // A lower ballot could not make the proposal void.
         let theirs = register.accepted.ballot;
-        if term.ballot < Some(theirs) {
-            term.ballot = None;
+        if term.ballot.free().is_some_and(|own| own < theirs) {
+            term.ballot = BallotState::NotPromised;
         }
         term.round = term.round.max(theirs.round);
 
@@ -382,7 +384,7 @@ impl Decision {
             plan,
             term,
             group: TransactionGroup::new(requests),
-            ballot: term.ballot.unwrap_or_default(),
+            ballot: term.ballot.free().unwrap_or_default(),
             ballots_since_pause: 0,
             pauses_made: 0,
             has_yielded: false,
@@ -398,8 +400,8 @@ impl Decision {
         };
 
         match term.ballot {
-            Some(_) => decision.prepare(),
-            None => decision.next_ballot(),
+            BallotState::Free(_) => decision.prepare(),
+            BallotState::NotPromised | BallotState::UsedUp => decision.next_ballot(),
         }
         let effects = std::mem::take(&mut decision.effects);
         (decision, effects)
@@ -410,7 +412,7 @@ impl Decision {
 impl Decision {
     /// Starts over with a higher ballot, after a pause if several have failed.
     fn next_ballot(&mut self) {
-        self.term.ballot = None;
+        self.term.ballot = BallotState::NotPromised;
         if self.ballots_since_pause >= CONDITIONAL_BALLOTS_MAX {
             return self.pause(WriteError::Outbid);
         }
@@ -445,7 +447,7 @@ impl Decision {
 
     /// A majority of each replica set has promised. Earlier proposals come before the group.
     fn prepared(&mut self, now: LeaderTime, mut promises: Promises) {
-        self.term.ballot = Some(self.ballot);
+        self.term.ballot = BallotState::Free(self.ballot);
         mutation!(OpenProposalIgnored => promises.newest.open = None);
         mutation!(OutcomeAnsweredWhileOpen => {
             if self.proposal.pending().is_none() && self.group.is_repeated(&promises.items) {
@@ -518,7 +520,7 @@ impl Decision {
         );
         debug_assert_eq!(
             self.term.ballot,
-            Some(self.ballot),
+            BallotState::Free(self.ballot),
             "a majority has promised the ballot"
         );
 
@@ -581,8 +583,8 @@ impl Decision {
         self.plan.peers.sort_by_key(|peer| !has_granted(peer));
 
         // Until this proposal is finished, it could outrank a second one under the same ballot.
-        self.term.ballot = None;
-        mutation!(BallotKeptOverAnOpenProposal => self.term.ballot = Some(self.ballot));
+        self.term.ballot = BallotState::UsedUp;
+        mutation!(BallotKeptOverAnOpenProposal => self.term.ballot = BallotState::Free(self.ballot));
 
         register.accepted.ballot = self.ballot;
         self.enter(Phase::Accept(register));
@@ -640,7 +642,7 @@ impl Decision {
         if let Some(finished) = chosen {
             self.term.finished = finished.accepted;
             self.term.lineage = finished.lineage;
-            self.term.ballot = Some(self.ballot);
+            self.term.ballot = BallotState::Free(self.ballot);
             self.last_finished = Some(finished.clone());
         }
 
@@ -881,7 +883,7 @@ impl Decision {
 
         let sets = self.plan.layout.write_sets(self.plan.shard);
         let two_are_a_majority = matches!(sets, [set] if set.majority() == 2);
-        let has_kept_ballot = self.term.ballot == Some(self.ballot);
+        let has_kept_ballot = self.term.ballot == BallotState::Free(self.ballot);
         let nothing_is_open =
             promises.newest.accepted == self.term.finished && self.proposal.pending().is_none();
         let is_safe = two_are_a_majority && has_kept_ballot && nothing_is_open;
@@ -901,7 +903,7 @@ impl Decision {
         // The Prepare that goes to the peer next carries the proposal, which uses up the ballot.
         self.proposal = ProposalState::Offered(self.group_proposal(time, evaluation));
         self.attempts.offers += 1;
-        self.term.ballot = None;
+        self.term.ballot = BallotState::UsedUp;
     }
 
     /// Handles a peer's reply to the offer. `Continue` if it counts like one to a plain Prepare.
@@ -916,9 +918,10 @@ impl Decision {
         let is_declined = is_refusal(reply) || matches!(reply, Ok(RegisterReply::Promised(_)));
         let is_withdrawn = is_declined && self.peers_asked() == 1;
         if is_withdrawn {
-            // The phase goes on as a plain Prepare, and its ballot is unused again.
+            // The phase goes on as a plain Prepare, and its ballot is free again.
+            debug_assert_eq!(self.term.ballot, BallotState::UsedUp, "by the offer");
             self.proposal = ProposalState::None;
-            self.term.ballot = Some(self.ballot);
+            self.term.ballot = BallotState::Free(self.ballot);
         }
 
         match reply {
@@ -971,7 +974,7 @@ impl Decision {
 
     /// Waits before the next ballot, or gives up because of `cause`.
     fn pause(&mut self, cause: WriteError) {
-        self.term.ballot = None;
+        self.term.ballot = BallotState::NotPromised;
         self.term.is_current = false;
 
         // Giving up in doubt leaves outcomes unknown, so the leader tries for longer.
@@ -1028,7 +1031,7 @@ impl Decision {
         };
         let register = Box::new(own.register.clone());
 
-        self.term.ballot = None;
+        self.term.ballot = BallotState::NotPromised;
         self.enter(Phase::HandOver(cause));
         self.effects.push(Effect::HandOver(register));
     }
