@@ -60,9 +60,34 @@ pub fn cluster_now() -> WallMs {
     cluster_time().estimate
 }
 
-/// [`ClusterClock::pauses`]. In a process that runs no node, it is zero.
-pub fn pauses() -> u64 {
-    with(|it| it.cluster_clock.get().map_or(0, ClusterClock::pauses))
+/// Keeps a call from succeeding if a pause of this machine is revealed while it runs. What the call
+/// has dated would end early, or revoke too little.
+#[derive(Clone, Copy, Debug)]
+pub struct PauseGuard {
+    pauses_before: u64,
+}
+
+/// The call may have taken effect, with too early a date.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("this node was paused, and may have served the call by an old time: send it again")]
+pub struct MachinePaused;
+
+impl PauseGuard {
+    /// Begins a call. It must not have read the time yet.
+    pub fn begin() -> PauseGuard {
+        PauseGuard {
+            pauses_before: pauses(),
+        }
+    }
+
+    /// Fails if `outcome` is a success that the client must not get. An error stands, because it
+    /// may tell the client that nothing was stored.
+    pub fn check<T, E>(self, outcome: &Result<T, E>) -> Result<(), MachinePaused> {
+        if outcome.is_ok() && pauses() != self.pauses_before {
+            return Err(MachinePaused);
+        }
+        Ok(())
+    }
 }
 
 /// Makes `clock` the one behind [`cluster_time`], unless the process has one.
@@ -79,6 +104,11 @@ pub fn used_shards() -> Vec<ShardIndex> {
 /// Whether this thread runs a simulated process, which must start no other thread.
 pub fn is_simulated() -> bool {
     cfg!(debug_assertions) && SIMULATED.with_borrow(Option::is_some)
+}
+
+/// [`ClusterClock::pauses`]. In a process that runs no node, it is zero.
+fn pauses() -> u64 {
+    with(|it| it.cluster_clock.get().map_or(0, ClusterClock::pauses))
 }
 
 fn with<T>(read: impl FnOnce(&ProcessState) -> T) -> T {

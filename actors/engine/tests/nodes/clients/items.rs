@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::{ItemKey, NodeId};
+use troupe_base::process::PauseGuard;
 use troupe_causality::{Expiry, Item, Value};
 use troupe_control::layout::Layout;
 use troupe_polls::poll::core::Event;
@@ -131,7 +132,7 @@ async fn send(
         Change::Set { ttl_ms } => (false, ttl_ms),
         Change::Delete => (true, None),
     };
-    let pauses_before = engine.replicas.time().pauses();
+    let pause_guard = PauseGuard::begin();
     let expiry = ttl_ms
         .map(|ms| Expiry::after(engine.replicas.time().now(), ms).ok_or(TimeUnknown))
         .transpose()?;
@@ -166,10 +167,7 @@ async fn send(
         .write(&layout, write.partition.shard(), Arc::new(vec![write]))
         .await;
 
-    // As the gateway does.
-    if outcome.is_ok() && engine.replicas.time().pauses() != pauses_before {
-        return Err("the node was paused".into());
-    }
+    pause_guard.check(&outcome)?;
     match &outcome {
         Ok(_) => acknowledge(client, &layout, key, number),
         Err(error) if error.is_certainly_not_stored() => {
