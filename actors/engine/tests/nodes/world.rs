@@ -7,9 +7,12 @@ use crate::plan::{Episode, Event, Scenario};
 use crate::run::{Phase, Promise, Run};
 use crate::takeover::Takeover;
 use crate::{clients, operator, rest, trace};
+use std::cell::RefCell;
+use std::error::Error;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
+use troupe_engine::Engine;
 use troupe_test_kit::disk::space::Space;
 
 /// The longest turn. What a node sends arrives after its turn, so this adds to the latency.
@@ -401,6 +404,30 @@ impl World {
             }
         }
         None
+    }
+
+    /// Makes a call at one node. It must succeed.
+    pub(crate) fn call<T: 'static>(
+        &mut self,
+        machine: usize,
+        call: impl AsyncFnOnce(Engine) -> Result<T, Box<dyn Error>> + 'static,
+    ) -> Option<T> {
+        let outcome = Rc::new(RefCell::new(None));
+        let slot = Rc::clone(&outcome);
+        self.machines[machine].with_engine(|engine| {
+            let engine = engine.clone();
+            actix_rt::spawn(async move { slot.replace(Some(call(engine).await)) })
+        });
+
+        let is_open = |_: &World| {
+            outcome
+                .borrow()
+                .is_none()
+                .then(|| "a call hangs".to_owned())
+        };
+        self.wait(30_000, Promise::CallsAreServed, is_open)?;
+        let failed = |error| self.run.fail(Promise::CallsAreServed, error);
+        outcome.take()?.map_err(failed).ok()
     }
 
     /// Gives each machine one turn. Turns are short while the nodes talk, and long in between.

@@ -10,11 +10,10 @@ use crate::clients::items::{NOTES, SESSIONS};
 use crate::clients::users::KEY;
 use crate::disk::Disk;
 use crate::machine::Machine;
-use crate::operator;
 use crate::run::{Promise, Run};
 use crate::world::{BACKUP_AGE_MS, REPAIR_MS_MAX, World};
+use crate::{operator, replica};
 use device::Cursor;
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::ops::Range;
@@ -63,9 +62,8 @@ struct Device {
 struct StoredNote {
     note: u64,
     stamp: HistoryStamp,
-    /// Whether the stamp has not waited for a slow replica. The loss of the note may then go
-    /// unreported: see the limits in `docs/design/history.md`.
-    has_skipped_replica: bool,
+    /// How many disks the run's delays had let it reach when it was acknowledged.
+    disks: usize,
 }
 
 struct Game<'w> {
@@ -75,6 +73,8 @@ struct Game<'w> {
     changes: Changes,
     next_change: u64,
     snapshot: (Vec<Disk>, Changes),
+    /// Whether a device has written a note that the snapshot lacks.
+    has_new_note: bool,
     backup: Option<BackupHistory>,
     may_sign_out: bool,
 }
@@ -115,6 +115,7 @@ impl<'w> Game<'w> {
             changes: Changes::new(),
             next_change: 0,
             snapshot: Default::default(),
+            has_new_note: false,
             backup: None,
             may_sign_out: false,
         }
@@ -139,6 +140,7 @@ impl<'w> Game<'w> {
             Step::Snapshot => {
                 let disks = self.world.machines.iter().map(|it| it.disk.copy());
                 self.snapshot = (disks.collect(), self.changes.clone());
+                self.has_new_note = false;
 
                 let history = self.call(async |engine| Ok(engine.replicas.history().await?))?;
                 self.backup = Some(BackupHistory {
@@ -150,6 +152,7 @@ impl<'w> Game<'w> {
             Step::Rollback => {
                 self.roll_back(0..self.run.plan.nodes);
                 self.changes = self.snapshot.1.clone();
+                self.has_new_note = false;
             }
             Step::PowerCut => self.world.machines.iter_mut().for_each(Machine::cut_power),
             Step::Absence => {
@@ -247,34 +250,39 @@ impl<'w> Game<'w> {
     }
 
     fn store_note(&mut self, key: &'static str) -> Option<StoredNote> {
+        let run = Rc::clone(&self.run);
         let note = self.change();
         self.call(async move |engine| {
             // A replica refuses writes as soon as it knows that its layout version has retired.
             if device::write(&engine, key, note).await.is_err() {
                 device::write(&engine, key, note).await?;
             }
+            let disks = disks_with(&run, key, note);
             let stamp = engine.replicas.stamp(&partition(key)).await?;
-
-            let router = engine.replicas.router();
-            let (reachable, _) = router.readers(&router.layout(), partition(key).shard());
-            let is_named = |node: &_| stamp.read.change_at(*node).is_some();
-            Ok(StoredNote {
-                note,
-                has_skipped_replica: !reachable.iter().all(is_named),
-                stamp,
-            })
+            Ok(StoredNote { note, stamp, disks })
         })
+    }
+
+    /// Whether the run has delayed a note on its way to a running replica that is still as in the
+    /// snapshot. Its loss may then go unreported: see the limits in `docs/design/history.md`.
+    fn is_excused(&self, stored: &StoredNote) -> bool {
+        let running = self.world.machines.iter().filter(|it| it.has_process());
+        let is_delayed = stored.disks < running.count().min(self.run.plan.copies());
+        is_delayed && !self.has_new_note
     }
 
     /// Writes a note. A device that follows a list keeps it, together with the write's stamp.
     fn write(&mut self, device: usize) -> Option<()> {
         let stored = self.store_note(NOTES)?;
+        let is_excused = self.is_excused(&stored);
+        self.has_new_note = true;
+
         let device = &mut self.devices[device];
         if let Cursor::List(position) = &mut device.cursor
             && position.stage != Stage::Unknown
         {
             position.stamps.push(stored.stamp);
-            if !stored.has_skipped_replica {
+            if !is_excused {
                 device.has.insert(stored.note);
             }
             device.may_know.extend(&self.changes);
@@ -355,21 +363,14 @@ impl<'w> Game<'w> {
         &mut self,
         call: impl AsyncFnOnce(Engine) -> Result<T, Box<dyn Error>> + 'static,
     ) -> Option<T> {
-        let outcome = Rc::new(RefCell::new(None));
-        let slot = Rc::clone(&outcome);
-        self.world.machines[self.any_machine()].with_engine(|engine| {
-            let engine = engine.clone();
-            actix_rt::spawn(async move { slot.replace(Some(call(engine).await)) })
-        });
-
-        let is_open = |_: &World| {
-            outcome
-                .borrow()
-                .is_none()
-                .then(|| "a call hangs".to_owned())
-        };
-        self.world.wait(30_000, Promise::CallsAreServed, is_open)?;
-        let failed = |error| self.run.fail(Promise::CallsAreServed, error);
-        outcome.take()?.map_err(failed).ok()
+        self.world.call(self.any_machine(), call)
     }
+}
+
+fn disks_with(run: &Run, key: &str, note: u64) -> usize {
+    let stores = run.stores.borrow();
+    let items = stores
+        .values()
+        .map(|store| replica::stored(store, (key, &note.to_string())));
+    items.filter(|item| item.sibling_count() > 0).count()
 }
