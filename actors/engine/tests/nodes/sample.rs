@@ -32,7 +32,7 @@ const SAMPLE: &[&str] = &[
     "--scenario Days --search 6",
     "--scenario Takeovers --search 3",
     "--scenario Clocks --search 4",
-    "--scenario Rollbacks --search 6",
+    "--scenario Rollbacks --search 18",
     // A node with a new disk and a wrong clock. It comes last, so that the others keep their seeds.
     "--scenario Clocks --nodes 3 --only ClockJump,LostDisk --pace busy --search 3",
 ];
