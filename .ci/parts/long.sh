@@ -23,11 +23,22 @@ tower_sessions() {
     python3 -B "$root/tests/clients/python_js/cluster.py" "$programs/troupe" "cargo test"
 }
 
-# All of what `cargo test` tries a sample of: every fixed seed, every mutation, every interleaving, and crashes.
+# All of what `cargo test` tries a sample of: every fixed seed, every interleaving, and crashes.
 simulator() {
     export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256
     "${searches[@]}" --test nodes --test exhaustive --test replicas --test crash -- --include-ignored --skip fresh_seeds
     cargo test --profile checked --package troupe-control --package troupe-membership --lib
+}
+
+# The searches must find the deliberate bugs of a patch.
+mutations() {
+    provide git python3
+    mkdir "$scratch/source"
+    git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x --touch -C "$scratch/source"
+    cd "$scratch/source"
+    git apply tests/mutations/bugs.patch
+    # In the usual folder, cargo would later take the patched libraries for the real ones.
+    CARGO_TARGET_DIR=$built/mutations tests/mutations/run.py
 }
 
 # The simulator, the property tests and the model of the protocol on new seeds. Each prints how to replay a failure.

@@ -86,6 +86,11 @@ seeds() {
     cargo test --profile checked --package troupe-engine --test nodes -- --ignored sample::
 }
 
+mutations_apply() {
+    provide git
+    git apply --check tests/mutations/bugs.patch || fail "renew the patch, as tests/mutations/README.md explains"
+}
+
 cluster() {
     program
     select_ignored "a minute"

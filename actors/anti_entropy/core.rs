@@ -19,7 +19,6 @@ use crate::round::{Round, RoundInput, RoundOutput};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{ANTI_ENTROPY_COPY_PAGES, ANTI_ENTROPY_PUSHES_MAX};
-use troupe_base::mutation;
 use troupe_causality::Context;
 use troupe_shard::{PeerSide, Register, ReplicaStatus, RoundEnd, States};
 use troupe_store::StoreError;
@@ -1082,7 +1081,7 @@ impl AntiEntropyCore {
         effects: &mut Vec<Effect>,
     ) {
         let Some(RunningRound {
-            mut start,
+            start,
             round,
             pages,
             ..
@@ -1094,11 +1093,6 @@ impl AntiEntropyCore {
             pages.is_empty(),
             "the clock rises only once every copied page is durable"
         );
-        mutation!(ClockRaisedToTheEndOfTheRound => {
-            if let Ok(summary) = replica.summary(pair.shard) {
-                start.own.committed = summary.committed;
-            }
-        });
 
         self.progress.rounds += 1;
         self.progress.consecutive_failures = 0;

@@ -9,7 +9,6 @@
 //! | [`clock`] | this machine's clocks |
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
 //! | [`process`] | the clocks that any code of a process may read without a handle |
-//! | [`mutation`](mod@mutation) | known bugs that tests switch on |
 //! | [`knob`] | limits that the simulator lowers |
 //! | [`request_context`] | the request that a task works for: its id, its account and its waits |
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
@@ -33,7 +32,6 @@ pub mod job;
 pub mod knob;
 pub mod limits;
 pub mod machine;
-pub mod mutation;
 pub mod probation;
 pub mod process;
 pub mod request_context;

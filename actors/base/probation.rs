@@ -1,7 +1,6 @@
 //! The time for which a disk or a link is distrusted after it has failed.
 
 use crate::limits::PROBATION_S;
-use crate::mutation;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
@@ -38,7 +37,6 @@ impl Probation {
 
     /// The time of the last of them.
     pub fn failed_at(&self, now: Instant) -> Option<Instant> {
-        mutation!(FailuresForgotten => return None);
         self.last.filter(|last| now < *last + self.term)
     }
 }

@@ -15,7 +15,6 @@ use super::work::Action;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::CONTROL_CONFIRM_S;
-use troupe_base::mutation;
 
 /// The changes that this node has made and applied, while their callers wait.
 #[derive(Debug, Default)]
@@ -177,7 +176,6 @@ impl UnconfirmedChange {
     }
 
     fn awaits_stragglers(&self, peers: &KnownPeers) -> bool {
-        mutation!(ChangeAnsweredByAMajority => return false);
         let mut missing = peers.linked().difference(&self.held_by);
         self.straggler_ticks > 0 && missing.any(|peer| peers.trusted().contains(*peer))
     }

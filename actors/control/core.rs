@@ -29,7 +29,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{ClusterId, NodeId};
-use troupe_base::mutation;
 use troupe_store::committer::PersistError;
 
 /// The control plane of one node. It votes on operators' changes one decree at a time, publishes
@@ -552,10 +551,6 @@ impl ControlCore {
         if acceptor == *self.durable.acceptor() {
             self.reply_to_proposer(from, answer);
         } else {
-            mutation!(AcceptorAnswersBeforePersist => {
-                self.reply_to_proposer(from, answer);
-                return self.persist_acceptor(acceptor, AfterPersist::Broadcast);
-            });
             self.persist_acceptor(acceptor, AfterPersist::Reply { to: from, answer });
         }
     }
@@ -605,7 +600,6 @@ impl ControlCore {
                 self.durable.applying(&decree),
                 AfterPersist::DecreeApplied { decree, sender },
             );
-            mutation!(PublishBeforePersist => self.on_persisted());
         }
     }
 

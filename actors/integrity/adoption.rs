@@ -9,7 +9,6 @@ use tokio::time::sleep;
 use troupe_anti_entropy::{AntiEntropy, CompareNow};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::ANTI_ENTROPY_INTERVAL_MS;
-use troupe_base::mutation;
 use troupe_base::process::used_shards;
 use troupe_control::layout::ShardSet;
 use troupe_quorum::message::{HistoryEntry, HistoryPurpose, HistoryQuery};
@@ -83,7 +82,6 @@ pub async fn after_sync(router: &Router, version: u64, synced: &ShardSet) -> boo
 /// Where one replica is enough for a read, a stamp may name only that one. Its peers must then know
 /// its history before its disk dies, so they keep adopting it. Never returns.
 pub async fn after_comparisons(router: Arc<Router>, entropy: AntiEntropy) {
-    mutation!(ComparedHistoryNotAdopted => return);
     loop {
         sleep(PAUSE).await;
         compare_and_adopt(&router, &entropy).await;
@@ -189,7 +187,6 @@ async fn adopt(
     required: &ShardSet,
     purpose: HistoryPurpose,
 ) -> bool {
-    mutation!(HistoryNotAdopted => sources.clear());
     sources.remove(&router.node());
     let ask = |(peer, shards)| async move {
         let query = HistoryQuery {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::mutation;
 use troupe_base::process::used_shards;
 use troupe_control as control;
 use troupe_control::layout::{Layout, ShardSet};
@@ -144,7 +143,6 @@ impl DataLossStatus {
     /// this call, unless peers confirm that no revocation is missing.
     pub async fn review_copy(&self) {
         let started = monotonic_now();
-        mutation!(CopyTakenForLoss => drop(self.router.history().forget(&ShardSet::ALL).await));
 
         // Nobody verifies a node without shards, and a sole replica does not wait for it.
         let replicas = self.other_replicas();

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{CUT_OFF_AFTER_MS, REVOCATION_USERS_MAX};
-use troupe_base::mutation;
 use troupe_base::process::lease_now;
 use troupe_control::{KeyId, Revocation};
 use troupe_quorum::ReadError;
@@ -62,16 +61,12 @@ impl UserRevocations {
     pub(crate) fn is_fresh(&self) -> bool {
         let is_recent = |at| lease_now() < at + Duration::from_millis(CUT_OFF_AFTER_MS);
         let read_at = self.0.borrow().read_at;
-        mutation!(StaleRevocationsTrusted => return read_at.is_some());
         read_at.is_some_and(is_recent)
     }
 
     pub(crate) fn learn(&self, revocations: Vec<Revocation>, read_at: Option<Instant>) {
         self.0.send_if_modified(|known| {
             let before = known.revocations.clone();
-            mutation!(RevocationsReplacedByRead => if read_at.is_some() {
-                known.revocations.clear();
-            });
             revocations
                 .into_iter()
                 .for_each(|revocation| revocation.add_to(&mut known.revocations));

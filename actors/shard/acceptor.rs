@@ -9,7 +9,6 @@ use serde_bytes::ByteBuf;
 use std::borrow::Cow;
 use troupe_base::ids::{ItemKey, ShardIndex};
 use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
-use troupe_base::mutation;
 use troupe_causality::{Context, Item};
 use troupe_store::StoreError;
 use troupe_store::outcomes::{KnownOutcome, TransactionId};
@@ -175,13 +174,8 @@ impl RegisterPromise {
     /// Whether a leader that knows `finished` evaluates its group in the same way with this promise
     /// and without it.
     pub(super) fn tells_nothing_new(&self, finished: ProposalId) -> bool {
-        let is_new = |known: &KnownOutcome| {
-            mutation!(OfferAcceptedOverAPurge => return matches!(known, KnownOutcome::Recorded(_)));
-            mutation!(OfferAcceptedOverAnOutcome => return *known == KnownOutcome::Forgotten);
-            *known != KnownOutcome::Unseen
-        };
+        let is_new = |known: &KnownOutcome| *known != KnownOutcome::Unseen;
         let has_same_rows = self.items.iter().all(Option::is_none);
-        mutation!(OfferAcceptedOverOtherRows => let has_same_rows = true);
 
         self.is_complete
             && self.newer.is_none()
@@ -334,9 +328,7 @@ impl ShardAcceptor {
                 proposal,
                 lineage,
             } => {
-                let is_outbid = id.ballot < promised;
-                mutation!(AcceptedBelowThePromise => let is_outbid = false);
-                if is_outbid {
+                if id.ballot < promised {
                     return Err(promised);
                 }
 

@@ -32,7 +32,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, WriterId};
 use troupe_base::limits::OPEN_WRITERS_MAX;
-use troupe_base::mutation;
 use troupe_causality::{CLOSED, Context};
 use troupe_control::layout::ReplicaSet;
 
@@ -270,9 +269,7 @@ impl ShardClock {
             .iter()
             .map(|replica| self.finished_at.get(replica).copied().unwrap_or(0))
             .min();
-        let time = at_all.unwrap_or(0);
-        mutation!(RegisterCoveredByOneRound => let time = side.finished);
-        self.raise(WriterId::REGISTER, time);
+        self.raise(WriterId::REGISTER, at_all.unwrap_or(0));
     }
 
     /// Covers the conditional writes up to `time`, as far as a majority of the read set has shown
@@ -364,7 +361,6 @@ impl ShardClock {
 
     /// Whether the next batch has to store the shard's row.
     pub fn is_dirty(&self) -> bool {
-        mutation!(StrippedByAClockNotStored => return false);
         self.is_dirty
     }
 

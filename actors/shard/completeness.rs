@@ -10,7 +10,6 @@
 //! stores the state in its row and publishes it as a [`ReplicaStatus`]. See
 //! `docs/design/replica-completeness.md`.
 
-use troupe_base::mutation;
 use troupe_store::ShardState;
 
 /// How often a shard has lost data since it was opened. It is not stored, because no comparison
@@ -47,7 +46,6 @@ pub enum Transition {
 impl ReplicaStatus {
     /// Whether the replica is complete.
     pub fn may_vote(self) -> bool {
-        mutation!(RecoveringReplicaVotes => if self.is_recovering() { return true; });
         self.state == ShardState::Live
     }
 

@@ -34,7 +34,6 @@ use troupe_base::knob::Knob;
 use troupe_base::limits::{
     BATCH_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX, SHARD_WRITES_IN_FLIGHT_MAX,
 };
-use troupe_base::mutation;
 use troupe_causality::{Context, Dot, Item, SeenMarker};
 use troupe_control::layout::Layout;
 use troupe_store::committer::PersistError;
@@ -165,9 +164,7 @@ impl ShardCore {
             // A round with a copy that has since been removed proves nothing about this copy.
             Event::RoundStored(end) if !self.clock.is_of_this_copy(end.began) => {}
             Event::RoundStored(end) => {
-                let register = &end.register;
-                mutation!(RegisterNotCopied => let register = &Register::default());
-                self.acceptor.copy(register);
+                self.acceptor.copy(&end.register);
                 self.clock.round_is_stored(&end);
             }
             Event::Transition(transition) => self.transition(transition),
@@ -488,9 +485,7 @@ impl ShardCore {
     ) -> Result<(Staged, RegisterReply), WriteError> {
         self.admit_batch()?;
         let status = self.status();
-        let is_trusted = is_sole;
-        mutation!(RecoveringReplicaAccepts => let is_trusted = true);
-        if self.completeness.is_dropping() || (status.is_recovering() && !is_trusted) {
+        if self.completeness.is_dropping() || (status.is_recovering() && !is_sole) {
             return Err(WriteError::NoCoordinator);
         }
 
@@ -502,7 +497,7 @@ impl ShardCore {
         // The reply builds on the uncommitted changes of the register, so it waits for them.
         staged.after = self.acceptor.pending_batch();
 
-        let is_complete = status.may_vote() || is_trusted;
+        let is_complete = status.may_vote() || is_sole;
         let reply = match request {
             RegisterRequest::Accept { id, proposal, .. } if is_sole && register.accepted == *id => {
                 let merged = self.merge_states(now, &proposal.states, false, None, read)?;
@@ -822,16 +817,6 @@ impl ShardCore {
                     // replica could hold a newer dot of a writer id without an older one. A token
                     // read there would then cover a value that was never read.
                     staged.states.items.extend(ItemState::stored_by(&put));
-                    mutation!(MergeSentAsDelta => {
-                        staged.states.items.pop();
-                        let written = new.siblings().find(|(dot, _)| dot.time == changed.0);
-                        staged.states.items.extend(written.map(|(dot, value)| {
-                            let mut delta = Item::empty();
-                            delta.write(dot, &first.context, value.borrowed());
-                            let delta = delta.encode().into();
-                            ItemState::own(partition.clone(), sort_key.clone(), delta)
-                        }));
-                    });
                 }
                 staged.writes.push(put);
                 staged.batch.bytes = bytes;
@@ -889,7 +874,6 @@ impl ShardCore {
 
         self.observe_writers(&states.clock, theirs.iter().map(|(_, item)| item));
         let ours = self.clock.known(self.dots.newest_time());
-        mutation!(OwnClockLeftOutOfMerges => let ours = Context::empty());
 
         let mut theirs = theirs.into_iter().peekable();
         while let Some((state, first)) = theirs.next() {
@@ -968,7 +952,6 @@ impl ShardCore {
         ours: &Context,
         theirs: &Context,
     ) {
-        mutation!(MergeReplaces => return item.clone_from(&other));
         item.merge_stripped(ours, other, theirs, self.clock.strips_by());
     }
 
@@ -1047,7 +1030,6 @@ impl ShardCore {
     /// The encoded state of an item that has a change in flight. It takes precedence over the
     /// stored row.
     fn uncommitted(&self, key: &ItemKey) -> Option<Bytes> {
-        mutation!(OverlayIgnored => return None);
         self.overlay.get(key).cloned()
     }
 
@@ -1068,7 +1050,6 @@ impl ShardCore {
         let needs_committer = staged.needs_committer();
         let Staged {
             id,
-            is_write,
             mut writes,
             states,
             after,
@@ -1080,14 +1061,6 @@ impl ShardCore {
             (self.next_batch, self.fence),
             "another event came in between"
         );
-
-        mutation!(NotifyBeforeCommit => if is_write { self.pollers.wake(&batch.dots, effects); });
-        mutation!(ClockOfWhatWasMinted => if is_write {
-            self.clock.committed_up_to(self.dots.newest_time());
-        });
-        mutation!(MergeAcknowledgedBeforeTheCommit => if !is_write {
-            effects.push(Effect::Answer { request, outcome: Ok(()) });
-        });
 
         if !needs_committer {
             // The request changes nothing, so it is answered as soon as the states that it found
@@ -1118,7 +1091,6 @@ impl ShardCore {
 
         if !peers.is_empty() {
             let clock = self.clock.advertised();
-            mutation!(StateSentStripped => let clock = Context::empty());
             effects.push(Effect::SendMerge {
                 batch: id,
                 peers,
@@ -1195,9 +1167,7 @@ impl ShardCore {
         }
 
         self.answer_if_decided(id, effects);
-        let committed = dots.as_slice();
-        mutation!(NotifyBeforeCommit => let committed = &committed[..0]);
-        self.pollers.wake(committed, effects);
+        self.pollers.wake(&dots, effects);
 
         for (dot, key) in dots {
             self.overlay.committed(id, &key);

@@ -5,7 +5,6 @@ use sha2::{Digest, Sha256};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ShardIndex, WriterId};
 use troupe_base::limits::WATERMARK_STEP_MS;
-use troupe_base::mutation;
 use troupe_causality::{Context, Dot, Item};
 use troupe_store::{Epoch, SerialNumber, ShardMeta, ShardState};
 
@@ -47,7 +46,6 @@ impl Dots {
         limits: ShardLimits,
         seed: [u8; 32],
     ) -> Dots {
-        mutation!(WriterIdReusedAfterDataLoss => let epoch = Epoch(0));
         let is_resumed = meta
             .as_ref()
             .is_some_and(|meta| meta.epoch == epoch && !meta.writers.is_empty());

@@ -7,7 +7,6 @@ use std::ops::{Bound, ControlFlow};
 use troupe_base::ids::{ItemKey, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::knob::Knob;
 use troupe_base::limits::{HEAD_SCAN_COST_MAX, ITEM_COST, SORT_KEY_BYTES_MAX};
-use troupe_base::mutation;
 use troupe_causality::Item;
 use troupe_store::Snapshot;
 use troupe_store::range::KeyRange;
@@ -106,7 +105,6 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
                 ControlFlow::Continue(())
             })?;
 
-            mutation!(OmittedTombstonesNotCompared => let omitted = &own);
             if own != *omitted {
                 return None;
             }

@@ -9,7 +9,6 @@ use super::{BatchId, Fence, RequestId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use troupe_base::ids::{ItemKey, NodeId, ShardIndex, WriterId};
 use troupe_base::limits::PEER_TICKS_MAX;
-use troupe_base::mutation;
 use troupe_causality::Dot;
 use troupe_control::layout::{Layout, ReplicaSet};
 
@@ -402,7 +401,6 @@ impl Quorum {
     /// one counts either.
     pub(super) fn peer_lost_data(&mut self, peer: NodeId) {
         if let Some((_, ack)) = self.peers.iter_mut().find(|(node, _)| *node == peer) {
-            mutation!(AckOfAnEarlierIncarnationCounted => if *ack == PeerAck::Durable { return; });
             *ack = PeerAck::Failed;
         }
     }

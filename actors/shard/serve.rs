@@ -8,7 +8,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::mutation;
 use troupe_control::layout::LayoutLag;
 use troupe_transport::{PeerService, Refusal};
 
@@ -73,9 +72,9 @@ impl PeerService for MergeServer {
                 .collect();
 
             for ((shard, proposal), answer) in proposals.into_iter().zip(&answers) {
-                let is_stored = *answer == MergeAnswer::Stored;
-                mutation!(RefusedProposalCountsAsStored => let is_stored = true);
-                if is_stored && let Some(proposal) = proposal {
+                if *answer == MergeAnswer::Stored
+                    && let Some(proposal) = proposal
+                {
                     shards.published(shard).set_stored_proposal(proposal.id);
                 }
             }

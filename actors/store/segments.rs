@@ -9,7 +9,6 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use troupe_base::ids::{BucketId, PartitionHash, ShardIndex};
 use troupe_base::limits::{SHARD_COUNT, SHARD_SEGMENTS};
-use troupe_base::mutation;
 
 /// One of the [`SHARD_SEGMENTS`] parts of a shard: the partitions whose hashes share the eight
 /// bits after the shard's. It is one contiguous run of rows of items and of names.
@@ -276,7 +275,6 @@ impl SegmentDigests {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         show_rows()?;
-        mutation!(DigestsBehindTheCommits => return Ok(()));
         if !change.is_empty() {
             self.apply(change);
         }

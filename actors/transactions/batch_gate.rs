@@ -28,7 +28,6 @@ use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{COORDINATE_TIMEOUT_S, PAGE_BYTES_MAX};
 use troupe_base::lock;
-use troupe_base::mutation;
 use troupe_control::layout::Layout;
 use troupe_quorum::message::transaction::{
     ItemOperation, RequestOutcome, Transaction, TransactionBody,
@@ -155,7 +154,6 @@ impl BatchGate {
     /// The shards that may have a transaction of unknown outcome.
     fn undecided(&self, shards: &Shards) -> BTreeMap<ShardIndex, (u64, Instant)> {
         let mut state = self.state();
-        mutation!(LostNodeNotAwaited => state.relinked = None);
 
         // A node whose link has changed may have left a proposal in any shard.
         if let Some(relinked) = state.relinked.take() {

@@ -12,7 +12,6 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{PartitionHash, SortKey};
 use troupe_base::limits::TAKE_ITEMS_MAX;
-use troupe_base::mutation;
 use troupe_quorum::message::transaction::TakeKind;
 use troupe_quorum::page::merge::order;
 use troupe_shard::{HeadScan, RangeHead, Register};
@@ -106,7 +105,6 @@ impl TakeCandidates {
 
     /// What the other replicas have to check, if anything.
     pub(super) fn head(&self) -> Option<RangeHead> {
-        mutation!(TakeTrustsTheLeadersKeys => return None);
         self.omitted.map(|omitted| RangeHead {
             omitted,
             partition: self.partition,

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::knob::Knob;
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS, TRANSACTION_GROUP_BYTES_MAX};
-use troupe_base::mutation;
 use troupe_causality::{Context, Item};
 use troupe_quorum::message::transaction::{
     Idempotency, ItemOperation, OperationResult, RequestOutcome, TakeKind, TakeQuery, Transaction,
@@ -276,12 +275,6 @@ impl MergedItems {
 
         self.outcomes.truncate(theirs.outcomes.len());
         for (known, theirs) in self.outcomes.iter_mut().zip(&theirs.outcomes) {
-            mutation!(OnlyTheLeadersPurgeCounts => if *theirs == KnownOutcome::Forgotten {
-                continue;
-            });
-            mutation!(OutcomeReadAtTheLeaderOnly => if *theirs != KnownOutcome::Forgotten {
-                continue;
-            });
             if *theirs > *known {
                 known.clone_from(theirs);
             }
@@ -419,17 +412,6 @@ impl TransactionGroup {
             .collect()
     }
 
-    /// Whether a replica has reported an outcome for each request.
-    pub(super) fn is_repeated(&self, merged: &MergedItems) -> bool {
-        !self.is_empty()
-            && merged
-                .outcomes
-                .iter()
-                .filter(|known| known.bytes() > 0)
-                .count()
-                == self.len()
-    }
-
     /// Decides the requests in order, each by the state that those before it left.
     pub(super) fn evaluate(
         &self,
@@ -467,7 +449,6 @@ impl TransactionGroup {
         // therefore proposed even if it only reads. If there is such a leader, that is rejected.
         // If not, the finished time catches up, and the next read needs no proposal.
         let is_overtaken = time > finished;
-        mutation!(NewerProposalReadInPart => let is_overtaken = false);
 
         // A rival's open proposal must not take effect after an answer that did not see it.
         let has_answers = outcomes.iter().any(|one| {
@@ -534,7 +515,6 @@ impl<'g> Evaluator<'g> {
         };
 
         // A refusal is recorded too, or a delayed copy of the request could take effect after it.
-        mutation!(RefusalNotRecorded => if outcome.is_err() { return Some(outcome); });
         if let Some((once, _)) = once
             && is_new
             && request.transaction.ends_with(&outcome)
@@ -588,7 +568,6 @@ impl<'g> Evaluator<'g> {
 
     /// Adds the items on which the replicas differed, because an answer may rest on them.
     fn add_repairs(&mut self) {
-        mutation!(RefusedWithoutTheRepair => if !self.has_changes() { return; });
         let group = self.group;
         let merged = self.merged;
         for ((at, key), item) in group.items.iter().zip(&merged.items) {
@@ -626,11 +605,6 @@ impl<'g> Evaluator<'g> {
         known: &KnownOutcome,
     ) -> Option<RequestOutcome> {
         let in_group = self.recorded.get(&once.id);
-        mutation!(IdEvaluatedTwiceInAGroup => let in_group = None);
-        mutation!(PurgedIdEvaluatedAnew => let known = match known {
-            KnownOutcome::Forgotten => &KnownOutcome::Unseen,
-            _ => known,
-        });
 
         // Its outcome would be purged at once.
         let is_old =
@@ -715,7 +689,6 @@ impl<'g> Evaluator<'g> {
             };
             let shown = self.applier.shown(&item);
             let is_gone = shown.is_tombstone();
-            mutation!(TakeTrustsItsCandidates => let is_gone = false);
             if is_gone {
                 gone += usize::from(operations.is_empty());
                 continue;

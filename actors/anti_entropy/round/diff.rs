@@ -1,6 +1,6 @@
 //! Finds differences by comparing a peer's listing of spans with the local rows.
 
-use super::responder::{ResponseLimits, states};
+use super::responder::ResponseLimits;
 use crate::message::{ListedRows, SpanListing};
 use crate::replica::{FetchedStates, LocalReplica, Span};
 use std::collections::VecDeque;
@@ -249,7 +249,7 @@ pub(super) fn next_push(
     }
 
     let keys: Vec<ItemKey> = behind.iter().map(|suspect| suspect.key.clone()).collect();
-    let FetchedStates { clock, states: own } = states(replica, shard, &keys, limits)?;
+    let FetchedStates { clock, states: own } = replica.states(shard, &keys, limits.states_bytes)?;
     // The items that did not fit go back, for the next push.
     let left_over = behind.split_off(own.len().clamp(1, keys.len()));
     for suspect in left_over.into_iter().rev() {

@@ -11,7 +11,6 @@ use troupe_base::limits::{
     ANTI_ENTROPY_LIST_ROWS, ANTI_ENTROPY_LISTED_KEYS_MAX, ANTI_ENTROPY_SCAN_ROWS_MAX,
     ANTI_ENTROPY_STATES_BYTES_MAX,
 };
-use troupe_base::mutation;
 use troupe_shard::States;
 use troupe_store::{ShardState, StoreError};
 
@@ -71,7 +70,8 @@ fn read(
             AntiEntropyResponse::Digests(writer, replica.digests(shard, keys)?)
         }
         AntiEntropyRequest::Fetch(_, keys) => {
-            let FetchedStates { clock, states } = states(replica, shard, keys, limits)?;
+            let FetchedStates { clock, states } =
+                replica.states(shard, keys, limits.states_bytes)?;
             AntiEntropyResponse::Fetched {
                 writer,
                 clock,
@@ -128,7 +128,6 @@ fn page(
         ControlFlow::Continue(())
     })?;
 
-    mutation!(StateSentStripped => let clock = troupe_causality::Context::empty());
     Ok(CopiedPage {
         states: States::new(clock, items),
         is_cut,
@@ -208,16 +207,4 @@ fn list_span(
 fn run_of(rows: &mut Vec<(ItemKey, u64)>) -> Option<(ItemKey, u64)> {
     let digest = rows.iter().fold(0, |digest, (_, item)| digest ^ item);
     rows.drain(..).next_back().map(|(last, _)| (last, digest))
-}
-
-/// Reads states for a peer, with the clock that fills them.
-pub(super) fn states(
-    replica: &dyn LocalReplica,
-    shard: ShardIndex,
-    keys: &[ItemKey],
-    limits: ResponseLimits,
-) -> Result<FetchedStates, StoreError> {
-    let mut states = replica.states(shard, keys, limits.states_bytes)?;
-    mutation!(StateSentStripped => states.clock = troupe_causality::Context::empty());
-    Ok(states)
 }

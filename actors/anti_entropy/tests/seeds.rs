@@ -7,7 +7,6 @@ use super::world::{DELAY_MS, World, limits};
 use crate::ShardTask;
 use rand::RngExt;
 use std::collections::BTreeSet;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::Dot;
 use troupe_test_kit::effort::tried;
 
@@ -265,24 +264,4 @@ fn replicas_become_equal_and_promises_are_kept() {
 #[test]
 fn the_same_seed_gives_the_same_run() {
     assert_eq!(trace(5), trace(5));
-}
-
-/// Each with the seed at which its search begins, since some take hundreds of runs to catch.
-const MUTATIONS: [(Mutation, u64); 3] = [
-    (Mutation::StateSentStripped, 0),
-    (Mutation::ClockRaisedToTheEndOfTheRound, 293),
-    (Mutation::RecoveringReplicaVotes, 190),
-];
-
-#[test]
-fn every_mutation_of_anti_entropy_is_caught() {
-    for (mutation, first) in MUTATIONS {
-        turn_on(Some(mutation));
-        let caught = (first..first + seeds(2_000)).find(|seed| run(*seed, 120).is_err());
-        turn_on(None);
-        println!(
-            "{mutation:?}: seed {}",
-            caught.unwrap_or_else(|| panic!("{mutation:?} is not caught"))
-        );
-    }
 }

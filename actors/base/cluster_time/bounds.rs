@@ -2,7 +2,6 @@
 
 use crate::clock::WallMs;
 use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_OFF_MS};
-use crate::mutation;
 
 /// What a node knows of the time: how late it is at the earliest, and at the latest. The times
 /// ascend up to `latest`.
@@ -65,7 +64,6 @@ impl ClusterTime {
     /// a later date.
     pub fn for_revocations(&self) -> Result<WallMs, TimeUnknown> {
         let mut date = self.current()?;
-        mutation!(RevocationDatedAfterSetBack => return Ok(date));
 
         // A date that is further ahead might lock the user out for years.
         if self.highest.0 <= date.0 + CLOCK_CORRECTION_MS_MAX {

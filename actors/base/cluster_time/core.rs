@@ -23,7 +23,6 @@ use super::peer::{ClockReport, Pause, PeerClock, ReportSource};
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, PEER_CLOCK_SETBACK_MS};
-use crate::mutation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a node knows of the clocks of its cluster.
@@ -203,7 +202,6 @@ impl ClockCore {
 
     /// One peer's word raises only the latest time, so it makes nothing expire.
     fn note_pause(&mut self, now: ClockReading, pause: Pause) {
-        mutation!(PauseUnnoticed => return);
         let before = self.estimate().at(now).latest;
         for clock in self.clocks.values_mut() {
             clock.allow_for(pause);

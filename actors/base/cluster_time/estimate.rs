@@ -15,7 +15,6 @@ use super::own::{ClockReading, OwnClock, UntrustedClock, is_ahead, is_behind, of
 use super::peer::ClockReport;
 use crate::clock::WallMs;
 use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_OFF_MS};
-use crate::mutation;
 
 /// The state of a [`ClockCore`](super::ClockCore) in the form that tells the time in a few steps.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -74,11 +73,6 @@ impl ClockEstimate {
         let deletes_upto = agreed.map_or(WallMs(0), |agreed| {
             time(agreed.min(own.earliest()).min(wall))
         });
-        let hides_upto = time(earliest);
-        mutation!(DeletedByOwnClock => let deletes_upto = time(own.earliest()));
-        mutation!(HiddenByOwnClock => let hides_upto = time(own.earliest()));
-        mutation!(HiddenByTrustedTime => let hides_upto = deletes_upto);
-        mutation!(TtlFromOwnClock => let latest = latest.map(|_| own.earliest()));
 
         ClusterTime {
             deletes_upto,
@@ -88,7 +82,7 @@ impl ClockEstimate {
             } else {
                 earliest.min(own.certain())
             }),
-            earliest: hides_upto,
+            earliest: time(earliest),
             latest: latest.map(time),
             untrusted_ms: if is_ahead(median, trusted_median) {
                 median.abs_diff(trusted_median)

@@ -8,7 +8,6 @@ use crate::limits::{
     CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, CLOCK_START_GAP_MS_MAX,
     CLOCK_UNTRUSTED_MS, WALL_MS_MAX,
 };
-use crate::mutation;
 
 /// Both clocks of this node at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,9 +89,7 @@ impl OwnClock {
     pub(super) fn resumed(now: ClockReading, saved: SavedTime) -> OwnClock {
         let mut clock = OwnClock::trusted(now);
         let before = offset(saved.trusted, now);
-        let starts_behind = is_behind(clock.wall, before);
-        mutation!(OldClockTrustedAtStart => let starts_behind = false);
-        if starts_behind {
+        if is_behind(clock.wall, before) {
             clock.without_set_back = before;
             clock.behind = Some(Behind {
                 mark: saved.trusted,
@@ -131,9 +128,6 @@ impl OwnClock {
         }
         self.wall = wall;
 
-        mutation!(ClockMarkAdvances => if let Some(behind) = &mut self.behind {
-            behind.mark = certain_before;
-        });
         if let Some(behind) = self.behind.filter(|behind| behind.since_start) {
             if now.wall < behind.mark {
                 return self;
@@ -153,7 +147,6 @@ impl OwnClock {
             since_start: false,
         });
         let is_old = is_far_before(self.proven());
-        mutation!(CorrectionTakenForOldClock => let is_old = is_behind(wall, self.proven()));
         self.behind = is_old.then_some(behind);
 
         let has_returned = !is_jump(self.proven(), wall);
@@ -164,7 +157,6 @@ impl OwnClock {
 
         // The clock has left a time that was never trusted: it was wrong after a stop or a leap.
         let was_ahead = self.behind.is_none() && is_far_before(self.without_set_back);
-        mutation!(WrongStartTimeKept => let was_ahead = false);
         if was_ahead {
             self.without_set_back = wall.max(self.proven());
         }
@@ -250,7 +242,6 @@ pub(super) fn offset(wall: WallMs, now: ClockReading) -> i64 {
 }
 
 fn is_jump(from: i64, to: i64) -> bool {
-    mutation!(ClockJumpTrusted => return false);
     from.abs_diff(to) > CLOCK_JUMP_MS_MIN
 }
 

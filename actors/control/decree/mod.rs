@@ -53,7 +53,6 @@ use crate::limits::RESENT_BYTES_PER_TICK;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
-use troupe_base::mutation;
 use troupe_store::ControlRows;
 
 /// One change of the control plane.
@@ -247,7 +246,6 @@ impl Acceptor {
 
     /// Whether all promises and accepted decrees for this number are known.
     pub fn knows_promises(&self, number: u64) -> bool {
-        mutation!(RecoveringAcceptorPromises => return true);
         self.forgotten_from.is_none_or(|from| number < from)
     }
 
@@ -284,12 +282,10 @@ impl Acceptor {
             };
         }
         self.promised = ballot;
-        let accepted = self.accepted.clone();
-        mutation!(AcceptedDecreeNotReported => let accepted = None);
         DecreeMessage::Promise {
             number,
             ballot,
-            accepted,
+            accepted: self.accepted.clone(),
         }
     }
 
@@ -464,7 +460,6 @@ impl AcceptorRecovery {
 
     fn ask_above(&mut self) {
         self.ballot = Ballot::of_next_era(self.greatest, self.node);
-        mutation!(RecoveryWithoutANewBallot => self.ballot = self.greatest);
         self.answers.clear();
     }
 }

@@ -4,7 +4,6 @@ use crate::limits::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
-use troupe_base::mutation;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProposerPhase {
@@ -56,7 +55,6 @@ impl Proposer {
     /// Starts asking the voters for promises about a number. Each proposer of a node needs a
     /// different `attempt`, or a late reply to an earlier proposer would count for this one.
     pub fn new(node: NodeId, voters: BTreeSet<NodeId>, number: u64, attempt: u32) -> Proposer {
-        mutation!(BallotUsedAgain => let attempt = 0);
         Proposer {
             node,
             number,
@@ -308,9 +306,7 @@ impl Proposer {
         };
         let voters = self.voters(&decree);
         let count = voters.intersection(&self.accepted_by).count();
-        let is_chosen = self.is_quorum(&voters, count);
-        mutation!(DecreeWithoutMajority => let is_chosen = true);
-        if !is_chosen {
+        if !self.is_quorum(&voters, count) {
             return false;
         }
         self.state = BallotState::Chosen(decree);

@@ -5,7 +5,6 @@ use super::*;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::mutation::{Mutation, turn_on};
 
 fn node(number: u8) -> NodeId {
     NodeId([number; 32])
@@ -85,12 +84,7 @@ impl Cluster {
                 // A crash after the state is durable: the reply is lost.
                 1 => *acceptor = after,
                 _ => {
-                    let is_stored =
-                        !troupe_base::mutation::is_on(Mutation::AcceptorAnswersBeforePersist)
-                            || self.random.random_bool(0.7);
-                    if is_stored {
-                        *acceptor = after;
-                    }
+                    *acceptor = after;
                     self.messages.push((to, from, answer));
                 }
             }
@@ -202,20 +196,6 @@ fn two_first_decrees_that_share_a_founder_are_never_both_chosen() {
     }
     assert!(decided > 165, "{decided} of 500 runs came to a decision");
     assert!(apart > 0, "two clusters without a node in common may form");
-}
-
-#[test]
-fn every_decree_mutation_is_detected() {
-    for mutation in [
-        Mutation::DecreeWithoutMajority,
-        Mutation::AcceptedDecreeNotReported,
-        Mutation::AcceptorAnswersBeforePersist,
-    ] {
-        turn_on(Some(mutation));
-        let found = (0..3_000).any(|seed| run(seed, 5, at_once(5, 3)).decided().len() > 1);
-        turn_on(None);
-        assert!(found, "{mutation:?}");
-    }
 }
 
 #[test]

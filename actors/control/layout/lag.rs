@@ -3,7 +3,6 @@
 
 use crate::limits::LAYOUT_LAG_PAUSES_MS;
 use std::time::Duration;
-use troupe_base::mutation;
 
 /// The bounded wait of one request for a node whose layout may be behind.
 #[derive(Debug, Default)]
@@ -14,7 +13,6 @@ pub struct LayoutLag {
 impl LayoutLag {
     /// Pauses before the next attempt. Returns `false` at once if the request has waited enough.
     pub async fn pause(&mut self) -> bool {
-        mutation!(LayoutLagNotAwaited => return false);
         let Some(pause_ms) = LAYOUT_LAG_PAUSES_MS.get(self.pauses_made) else {
             return false;
         };

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
-use troupe_base::mutation;
 
 /// The replicas of a shard in one layout version, and how many of them reads and writes need.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -427,7 +426,6 @@ impl Layout {
 
     /// Whether `node` has `shard` in a version that has retired, but that requests may still use.
     pub fn is_draining(&self, node: NodeId, shard: ShardIndex) -> bool {
-        mutation!(RetiredVersionNotDrained => return false);
         let mut draining = self.shared.draining.iter();
         draining.any(|version| version.assignment.holds(node, shard))
     }
@@ -671,7 +669,6 @@ impl LiveVersions {
                     .is_some_and(|node| node.has_released(version))
             };
             let all_released = readers.iter().all(has_released);
-            mutation!(WritesLeaveAVersionBeforeItsReaders => let all_released = true);
             is_acked && self.is_complete(*index) && all_released
         };
         (0..self.versions.len()).rfind(is_released).unwrap_or(0)

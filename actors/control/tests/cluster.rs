@@ -10,7 +10,6 @@ use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::format::{FormatRange, FormatVersion};
 use troupe_base::limits::{CONTROL_CONFIRM_S, CONTROL_TICK_MS};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_store::CommitError;
 use troupe_store::committer::PersistError;
 use troupe_test_kit::effort::tried;
@@ -810,7 +809,7 @@ struct RunSummary {
     version: u64,
 }
 
-fn run(seed: u64, steps: usize, is_calmed: bool) -> RunSummary {
+fn run(seed: u64, steps: usize) -> RunSummary {
     let nodes = 3 + u8::try_from(seed % 3).unwrap() * 2;
     let mut cluster = Cluster::new(seed, nodes);
     // Most faults need an existing cluster. A quarter of the runs cover its founding.
@@ -823,7 +822,7 @@ fn run(seed: u64, steps: usize, is_calmed: bool) -> RunSummary {
             break;
         }
     }
-    if cluster.broken.is_none() && is_calmed {
+    if cluster.broken.is_none() {
         cluster.calm();
     }
     let version = cluster
@@ -843,7 +842,7 @@ fn nodes_agree_in_the_end_and_keep_what_they_promised() {
     let mut promises = 0;
     let mut versions = 0;
     for seed in 0..tried(9, 1) {
-        let summary = run(seed, 3_000, true);
+        let summary = run(seed, 3_000);
         assert_eq!(summary.broken, None, "seed {seed}");
         promises += summary.promises;
         versions += summary.version;
@@ -900,23 +899,5 @@ fn commands_at_distant_nodes_with_slow_disks_do_not_starve_each_other() {
                 "{apart} apart, a flush of {flush}"
             );
         }
-    }
-}
-
-#[test]
-fn every_control_plane_mutation_is_detected() {
-    let mutations = [
-        Mutation::PublishBeforePersist,
-        Mutation::DecreeWithoutMajority,
-        Mutation::AcceptedDecreeNotReported,
-    ];
-    for mutation in mutations.into_iter().take(tried(mutations.len(), 1)) {
-        turn_on(Some(mutation));
-        let found = (0..400).find(|seed| run(*seed, 3_000, false).broken.is_some());
-        turn_on(None);
-        println!(
-            "{mutation:?}: seed {}",
-            found.unwrap_or_else(|| panic!("{mutation:?} is not detected"))
-        );
     }
 }

@@ -7,7 +7,6 @@ use troupe_base::limits::{
     ANSWERS_AWAITED_TICKS, COMMIT_REPORT_QUIET_TICKS, COMMIT_REPORT_REPEATS, MEMBERS_MAX,
     PEER_COMMITS_SAVE_TICKS,
 };
-use troupe_base::mutation;
 use troupe_transport::Environment;
 
 /// The inputs of [`IncarnationCore`].
@@ -392,7 +391,6 @@ impl IncarnationCore {
     fn become_intact(&mut self, effects: &mut Vec<Effect>) {
         self.state.saved = SavedState::Intact { store: self.store };
         self.is_state_durable = false;
-        mutation!(CommitsReportedBeforeDurable => self.is_state_durable = true);
         effects.push(Effect::Publish(DataState::Intact));
         self.save(effects);
     }

@@ -20,7 +20,6 @@ use troupe_base::ids::{BucketId, NodeId, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{
     CHANGE_BYTES_FIXED, CHANGE_LOG_LINGER_S, CHANGE_PAGE_BYTES_MAX, WATCH_CHECK_MS,
 };
-use troupe_base::mutation;
 use troupe_quorum::ReadError;
 use troupe_quorum::index::read_sets;
 use troupe_quorum::message::{Message, WireWatched, decode};
@@ -228,7 +227,6 @@ impl BucketWatch {
     ) -> bool {
         let shared = &self.watched.shared;
         let layout = shared.router.layout();
-        mutation!(LogPassedWithoutItsReplica => return true);
         if shared.router.is_sole(&layout, shard) {
             return true;
         }

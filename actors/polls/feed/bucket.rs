@@ -17,7 +17,6 @@ use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
 use troupe_base::limits::{
     CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_INDEX_BYTES_MAX, WATCH_PARTITIONS_AHEAD,
 };
-use troupe_base::mutation;
 use troupe_base::process::used_shards;
 use troupe_causality::{Frontier, HistoryStamp, SeenMarker};
 use troupe_control::layout::ShardSet;
@@ -154,7 +153,6 @@ impl BucketFeed {
             stamps.add(shards, std::slice::from_ref(stamp));
         }
 
-        mutation!(ListingNotResumed => let listed_upto = None);
         BucketFeed {
             watch: buckets.watch(&router, bucket, prefix.clone(), &logs),
             router,
@@ -219,10 +217,6 @@ impl BucketFeed {
                     self.changed = Some(ChangedItems {
                         keys,
                         reading: VecDeque::new(),
-                    });
-                    mutation!(PositionSentBeforeItsItems => {
-                        self.watch.delivered();
-                        self.emit_position(emit);
                     });
                 }
                 WatchStep::Idle if self.listing.is_some() => self.is_listings_turn = true,

@@ -26,7 +26,6 @@ use troupe_base::change_signal::ChangeListener;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, Partition, PartitionHash, SortKey};
 use troupe_base::limits::{PAGE_BYTES_MAX, WATCH_MARKER_RENEWAL_S, WATCH_PARTITIONS_AHEAD};
-use troupe_base::mutation;
 use troupe_causality::{HistoryStamp, SeenMarker};
 use troupe_quorum::ReadError;
 use troupe_quorum::router::Router;
@@ -177,20 +176,14 @@ impl PartitionsFeed {
         partitions: impl IntoIterator<Item = (Partition, PartitionPosition)>,
         prunes: bool,
     ) -> PartitionsFeed {
-        let watched = |(partition, position): (Partition, PartitionPosition)| {
-            let mut watched = WatchedPartition {
-                is_due: true,
-                owed_reset: None,
-                partition,
-                position,
-                subscribed: None,
-                readers: Vec::new(),
-                reading: None,
-            };
-            mutation!(ReadyBeforeTheResumedPartitions => {
-                watched.is_due = watched.position.stage == Stage::Unknown;
-            });
-            watched
+        let watched = |(partition, position): (Partition, PartitionPosition)| WatchedPartition {
+            is_due: true,
+            owed_reset: None,
+            partition,
+            position,
+            subscribed: None,
+            readers: Vec::new(),
+            reading: None,
         };
         let mut partitions: Vec<WatchedPartition> = partitions.into_iter().map(watched).collect();
         // What was interrupted goes first, so that the position does not gather a sort key for each
@@ -266,7 +259,6 @@ impl PartitionsFeed {
             PagePart::Stamp(stamp) => {
                 set_stamp(partitions, stamp);
                 owes_stamp = true;
-                mutation!(ItemsSentBeforeTheirStamp => owes_stamp = false);
             }
             PagePart::Marker(next) => {
                 *marker = next.issued_at(*began);
@@ -279,7 +271,6 @@ impl PartitionsFeed {
                         *marker = marker.issued_at(issued);
                     }
                 }
-                mutation!(ContinuedReadCoversItsBeginning => *marker = next.issued_at(*began));
             }
             PagePart::Item(_, item) if is_listing && item.is_tombstone() => {}
             PagePart::Item(sort_key, item) => {
@@ -549,7 +540,6 @@ impl Feed for PartitionsFeed {
         // After an error, a page that was read ahead may be older than a signal that is taken
         // below.
         self.drop_reads();
-        mutation!(QuietMarkerNotRenewed => return self.signalled().await);
         tokio::select! {
             biased;
             () = sleep_until(self.renews_at) => {

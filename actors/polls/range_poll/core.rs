@@ -26,7 +26,6 @@ use super::marker::{
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex, SortKey, WriterId};
-use troupe_base::mutation;
 use troupe_causality::{Context, Item, SeenMarker};
 use troupe_control::layout::{Layout, ReplicaSet};
 use troupe_quorum::page::items::ItemEntry;
@@ -268,7 +267,6 @@ impl ChangesRead {
                 }
                 read.upto = read.upto.or(upto);
                 let may_expire = !self.seen.is_lasting();
-                mutation!(LastingMarkerExpires => let may_expire = true);
                 if self.has_missed(&read, &lists) && may_expire {
                     return vec![Effect::Expired];
                 }

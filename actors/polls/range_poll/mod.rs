@@ -21,7 +21,6 @@ use tokio::task::JoinHandle;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::limits::EXPIRY_UNIX_MS_MAX;
-use troupe_base::mutation;
 use troupe_causality::{Expiry, HistoryStamp, Item, SeenMarker};
 use troupe_control::layout::Layout;
 use troupe_quorum::ReadError;
@@ -48,10 +47,7 @@ pub fn marker_renewal(router: &Router) -> Duration {
 
 /// When a marker has to be replaced, at the age of `age_max`; `None` if that is now.
 pub fn renewal_of(seen: &SeenMarker, now: WallMs, age_max: Duration) -> Option<Expiry> {
-    let is_young = |issued: &WallMs| {
-        mutation!(QuietMarkerNotRenewed => return true);
-        Duration::from_millis(issued.0.abs_diff(now.0)) < age_max
-    };
+    let is_young = |issued: &WallMs| Duration::from_millis(issued.0.abs_diff(now.0)) < age_max;
     let issued = seen.issued().filter(is_young)?;
     let due_ms = issued
         .0

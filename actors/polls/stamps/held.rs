@@ -2,7 +2,6 @@
 //! renewal it has one for all.
 
 use troupe_base::ids::NodeId;
-use troupe_base::mutation;
 use troupe_causality::{Frontier, HistoryStamp, NodeTag, StoreChange};
 use troupe_control::layout::ShardSet;
 
@@ -51,7 +50,6 @@ impl HeldStamps {
 
     /// A frontier that covers all that the subscriber has received of `shards`, if there is one.
     pub(super) fn last_received(&self, shards: &ShardSet) -> Option<&Frontier> {
-        mutation!(IdleReadCountsAsReceived => return None);
         let is_last = |frontier: &&Frontier| {
             let mut others = self.iter().map(|held| held.stamp.received());
             others.all(|other| other == *frontier || frontier.continues(other))

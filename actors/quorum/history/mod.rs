@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::HISTORY_ENTRIES_MAX;
+use troupe_base::lock;
 use troupe_base::process::lease_now;
-use troupe_base::{lock, mutation};
 use troupe_causality::{HistoryStamp, StoreChange, Timeline};
 use troupe_control::layout::ShardSet;
 use troupe_shard::Shards;
@@ -242,8 +242,6 @@ impl History {
     /// Later stamps still name this node, for its other shards. If they named the change that was
     /// adopted, that would vouch for writes which this node has never had.
     async fn move_past_hand_over(&self) {
-        mutation!(HandOverLeavesNoChange => return);
-
         // The shards must be able to leave a disk that has failed.
         let committer = self.shards.committer();
         if !committer.is_stalled() {

@@ -31,7 +31,6 @@
 use crate::page::merge::filled;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use troupe_base::ids::NodeId;
-use troupe_base::mutation;
 use troupe_causality::{Context, Item};
 use troupe_control::layout::ReplicaSet;
 
@@ -133,7 +132,6 @@ impl ItemRead {
             answer_hash: None,
             repairing: None,
         };
-        mutation!(ItemFromOneReplica => (read.needed, read.wanted) = (1, 1));
 
         let mut effects = Vec::new();
         read.fill_up(&mut effects);

@@ -4,7 +4,6 @@
 use super::{PageBudget, ResultLimit, Selection, weight};
 use std::borrow::Cow;
 use troupe_base::cluster_time::ClusterTime;
-use troupe_base::mutation;
 use troupe_causality::Item;
 use troupe_shard::Unseen;
 
@@ -190,9 +189,7 @@ impl ItemsReader {
             .for_each(|(key, item)| budget.take_item(key, item));
 
         for (key, mut item) in page.items {
-            let now = self.now;
-            mutation!(ExpiredValueListed => let now = ClusterTime::default());
-            item.expire(now);
+            item.expire(self.now);
             let is_emitted = self.filter.admits(&item);
             if is_emitted && !self.limit.admits() {
                 return ReadProgress::Limit(key.into_owned());

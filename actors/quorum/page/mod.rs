@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use troupe_base::ids::SortKey;
 use troupe_base::knob::Knob;
 use troupe_base::limits::{INDEX_PAGE_ROWS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, PAGE_SIBLINGS_MAX};
-use troupe_base::mutation;
 use troupe_causality::Item;
 use troupe_store::range::KeyRange;
 
@@ -125,9 +124,6 @@ pub enum Selection {
 impl Selection {
     /// Skips all keys up to and including `key`.
     pub(crate) fn pass(&mut self, key: &str) {
-        mutation!(PageCursorOffByOne => if let Selection::Range(range) = self {
-            return range.begin_at(key);
-        });
         match self {
             Selection::Range(range) => range.pass(key),
             Selection::Keys(keys) => {

@@ -5,7 +5,6 @@ use std::collections::{BTreeSet, VecDeque};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, PartitionHash, ShardIndex};
 use troupe_base::limits::EXPIRY_INDEX_LOOKUPS_MAX;
-use troupe_base::mutation;
 use troupe_store::partition::{PartitionCounters, PartitionState};
 use troupe_store::range::KeyRange;
 use troupe_store::rows::RowView;
@@ -62,7 +61,6 @@ impl IndexPage {
         if due.as_ref().is_some_and(BTreeSet::is_empty) {
             return Ok(Some(self));
         }
-        mutation!(DueValuesCounted => return Ok(Some(self)));
 
         for (key, state) in &mut self.rows {
             let hash = PartitionHash::of_bytes(&[&bucket.0, key.as_bytes()].concat());

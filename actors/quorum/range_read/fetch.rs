@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 use std::iter::{once, repeat};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::PAGE_ITEMS_MAX;
-use troupe_base::mutation;
 
 /// Why replicas returned no merged page.
 pub enum PageFailure {
@@ -55,14 +54,12 @@ pub async fn merged_pages(
     let do_omitted_differ = replies
         .iter()
         .any(|reply| reply.omitted != replies[0].omitted);
-    mutation!(OmittedTombstonesNotCompared => let do_omitted_differ = false);
     let compared = compare(nodes, request.queries, replies)?;
     let do_listed_differ = compared
         .iter()
         .any(|page| !page.differences.keys.is_empty());
 
     let reads_again = do_all_fit && (do_listed_differ || do_omitted_differ);
-    mutation!(DifferencesFetchedFromALaterSnapshot => let reads_again = false);
     if reads_again && let Some(merged) = read_again(router, nodes, request, &compared).await? {
         return Ok(merged);
     }

@@ -10,7 +10,6 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, Partition, SortKey};
-use troupe_base::mutation;
 use troupe_control::layout::{Layout, ReplicaSet};
 
 /// The repair of the pages of one read. Merges that were sent continue when it is dropped.
@@ -81,12 +80,10 @@ impl<'r> PageRepair<'r> {
         if self.merged.iter().all(is_empty) {
             return true;
         }
-        mutation!(PageReturnedBeforeTheRepair => return true);
 
         let shard = self.partition.shard();
         let set = layout.read_set(shard);
-        let mut others = layout.other_sets(shard);
-        mutation!(PageNotSentToTheNextVersion => others.clear());
+        let others = layout.other_sets(shard);
         let wanted = set.repair_quorum.min(self.readers.len());
         for other in &others {
             if other.count(&self.holders) < other.repair_quorum {

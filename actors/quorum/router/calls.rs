@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{RwLock, oneshot};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::DRAIN_TIMEOUT_S;
-use troupe_base::{lock, mutation};
+use troupe_base::lock;
 use troupe_transport::{Peers, Refusal, Subsystem};
 
 /// The calls of one node, in both directions.
@@ -36,7 +36,6 @@ impl Calls {
     /// `first_number` must be random: a peer may still send the early outcome of a call that this
     /// node made before its restart.
     pub(super) fn new(first_number: u64) -> Calls {
-        mutation!(CallsNumberedFromZero => let first_number = 0);
         Calls {
             next_number: AtomicU64::new(first_number),
             served: Mutex::default(),

@@ -33,7 +33,6 @@ use troupe_base::limits::{
     SLOW_COMMIT_MS, STALLED_AFTER_MS,
 };
 use troupe_base::lock;
-use troupe_base::mutation;
 use troupe_base::probation::{Probation, RecentHealth};
 use troupe_base::request_context::TimedWrite;
 
@@ -348,7 +347,6 @@ impl CommitterHandle {
         let commits = lock(&self.wait.commits);
         let is_on_probation = commits.probation.failures(monotonic_now()) > 0;
         let has_recovered = commits.quick >= RECOVERY_COMMITS;
-        mutation!(HealedDiskDistrusted => let has_recovered = false);
 
         let commit_ms = if waited_ms >= STALLED_AFTER_MS {
             waited_ms

@@ -9,7 +9,6 @@ use crate::error::DAMAGE_ADVICE;
 use crate::{CommitError, StoreError};
 use std::io;
 use std::sync::Arc;
-use troupe_base::mutation;
 
 #[derive(Debug)]
 pub(crate) struct Journal<F> {
@@ -67,10 +66,8 @@ impl<F: JournalFile> Journal<F> {
             .max()
             .unwrap_or(0);
         let opening = known.openings.max(newest) + 1;
-        let mut chain = recovery::follow(found, known.applied, known.written)?;
-        mutation!(ReplayStopsOneRecordEarly => chain.pop());
+        let chain = recovery::follow(found, known.applied, known.written)?;
         let durable = chain.last().map_or(0, |last| last.head.durable);
-        mutation!(ReplayTrustsThePageCache => let durable = u64::MAX);
         for found in &chain {
             let record = read_again(&file, found)?;
             // The record may be only in the page cache. If its sync failed, the kernel has marked

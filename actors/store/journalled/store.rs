@@ -30,7 +30,6 @@ use troupe_base::limits::{
     CHECKPOINT_STEP_ROWS, DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS,
     RELAXED_SYNC_INTERVAL_MS, SUMMARY_STEP_ROWS,
 };
-use troupe_base::mutation;
 
 /// A journal and memtables in front of a tree.
 #[derive(Debug)]
@@ -467,10 +466,6 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             Err(error) => return Err(writer.mark_broken(FailureCause::Journal(error))),
         };
         if self.durability == Durability::Commit {
-            mutation!(AcknowledgedBeforeTheSync => {
-                writer.journal.synced(stamp.sequence);
-                return Ok(bytes[..HEAD_BYTES + rows_bytes].into());
-            });
             if let Err(error) = writer.journal.file().sync() {
                 return Err(writer.mark_broken(FailureCause::Journal(error)));
             }
@@ -641,9 +636,6 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             },
         };
         self.sync_before(checkpoint)?;
-        mutation!(JournalReusedBeforeTheCheckpoint => {
-            self.writer().journal.release(checkpoint.head);
-        });
         let (rows, is_table_done) =
             next_rows(&checkpoint.table, checkpoint.done.as_deref(), rows_max);
 

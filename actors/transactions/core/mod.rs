@@ -31,8 +31,6 @@
 //!
 //! The leader's ballot and the group's proposal outlast these phases. `ballot.rs` and `proposal.rs`
 //! have their states.
-//!
-//! Each `mutation!` is a bug that only tests switch on. Skip them when you read.
 
 mod ballot;
 mod proposal;
@@ -48,7 +46,6 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
     CONDITIONAL_BALLOTS_MAX, CONDITIONAL_PAUSES_IN_DOUBT_MAX, CONDITIONAL_PAUSES_MS,
 };
-use troupe_base::mutation;
 use troupe_causality::Context;
 use troupe_control::layout::{Layout, ReplicaSet};
 use troupe_quorum::message::transaction::{RequestOutcome, Settlement};
@@ -446,14 +443,8 @@ impl Decision {
     }
 
     /// A majority of each replica set has promised. Earlier proposals come before the group.
-    fn prepared(&mut self, now: LeaderTime, mut promises: Promises) {
+    fn prepared(&mut self, now: LeaderTime, promises: Promises) {
         self.term.ballot = BallotState::Free(self.ballot);
-        mutation!(OpenProposalIgnored => promises.newest.open = None);
-        mutation!(OutcomeAnsweredWhileOpen => {
-            if self.proposal.pending().is_none() && self.group.is_repeated(&promises.items) {
-                return self.finish(self.evaluate(now, &promises).outcomes);
-            }
-        });
 
         // First: what became of the proposal that an earlier attempt has sent?
         if let Some(outranking) = self.outranking(&promises) {
@@ -584,7 +575,6 @@ impl Decision {
 
         // Until this proposal is finished, it could outrank a second one under the same ballot.
         self.term.ballot = BallotState::UsedUp;
-        mutation!(BallotKeptOverAnOpenProposal => self.term.ballot = BallotState::Free(self.ballot));
 
         register.accepted.ballot = self.ballot;
         self.enter(Phase::Accept(register));
@@ -617,9 +607,6 @@ impl Decision {
         self.enter(Phase::Store(chosen));
         self.effects
             .push(Effect::Store(self.phase_id, states, acceptors));
-        mutation!(AnsweredBeforeTheStore => if self.is_storing_the_group() {
-            self.stored(Ok(()));
-        });
     }
 
     fn is_storing_the_group(&self) -> bool {
@@ -783,7 +770,6 @@ impl Decision {
         if node == self.plan.node {
             promises.items = MergedItems::new(promise)?;
         } else {
-            mutation!(ConditionCheckedAtTheLeaderOnly => return Some(vote));
             promises.items.merge(node, promise)?;
         }
         Some(vote)

@@ -23,7 +23,7 @@ use std::sync::Mutex;
 use tokio::sync::oneshot;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::EARLY_OUTCOME_ROUND_TRIP_US_MIN;
-use troupe_base::{lock, mutation};
+use troupe_base::lock;
 use troupe_control::layout::ReplicaSet;
 use troupe_quorum::message::Message;
 use troupe_quorum::message::transaction::RequestOutcome;
@@ -63,12 +63,8 @@ impl EarlyOutcomes {
 
     /// Never returns if this node's replica fails to store the proposal.
     pub(crate) async fn send_once_stored(self, router: &Router, shard: ShardIndex) {
-        mutation!(EarlyOutcomeSentBeforeTheCommit => return self.send(router));
         router.shards().proposal_stored(shard, self.proposal).await;
-        self.send(router);
-    }
 
-    fn send(self, router: &Router) {
         let proposal = self.proposal;
         for (node, outcomes) in self.by_node {
             let body = Message::EarlyOutcomes { proposal, outcomes }.encode();
@@ -145,13 +141,11 @@ impl ForwardedCall<'_> {
     /// return. The caller must hold its layout meanwhile, as the coordinator of any write does.
     pub(crate) async fn finished(mut self) -> Option<RequestOutcome> {
         let (proposal, outcome) = (&mut self.received).await.ok()?;
-        mutation!(EarlyOutcomeUsedBeforeTheCommit => return Some(outcome));
         self.shards.proposal_stored(self.shard, proposal).await;
 
         // If one of the two has lost its copy, it may have been refilled before the other's commit.
         let has_lost_data = self.shards.peer_losses(self.shard) != self.peer_losses
             || self.shards.status(self.shard).losses != self.own_losses;
-        mutation!(EarlyOutcomeOfALostDiskUsed => let has_lost_data = false);
         (!has_lost_data).then_some(outcome)
     }
 }

@@ -11,8 +11,8 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
     LARGE_PACKET_BYTES, LINK_TRIAL_PAUSE_MS, RELAY_KEPT_MS, RELAY_PROBE_MS, REPLICA_READ_TIMEOUT_S,
 };
+use troupe_base::lock;
 use troupe_base::probation::RecentHealth;
-use troupe_base::{lock, mutation};
 use troupe_control::layout::Layout;
 use troupe_quorum::message::{Message, decode};
 use troupe_quorum::router::Router;
@@ -208,8 +208,6 @@ impl LeaderFinder {
     }
 
     fn has_passed_trial(&self, peer: NodeId) -> bool {
-        mutation!(HealedLinkDistrusted => return false);
-        mutation!(ReturnedLinkTrusted => return true);
         let trials = lock(&self.trials);
         trials
             .get(&peer)

@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{MEMBERS_MAX, PEER_PROCESSES_REMEMBERED_MAX};
-use troupe_base::mutation;
 
 /// How many of a node's pings one process of a peer has answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -56,7 +55,6 @@ impl PingCounts {
 
     /// Counts a ping from `peer`, and returns the count for the pong.
     pub(crate) fn count_ping(&mut self, peer: NodeId) -> u64 {
-        mutation!(PingCountedForEveryPeer => self.own.values_mut().for_each(|pings| *pings += 1));
         let pings = self.own.entry(peer).or_default();
         *pings += 1;
         *pings
@@ -73,7 +71,6 @@ impl PingCounts {
             known.pings = known.pings.max(count.pings);
             return;
         }
-        mutation!(EndedProcessForgotten => counts.clear());
         if counts.len() >= PEER_PROCESSES_REMEMBERED_MAX {
             counts.remove(0);
         }

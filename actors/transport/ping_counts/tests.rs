@@ -2,7 +2,6 @@ use super::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
-use troupe_base::mutation::{Mutation, turn_on};
 
 const NODE: NodeId = NodeId([9; 32]);
 const PEERS: [NodeId; 2] = [NodeId([0; 32]), NodeId([1; 32])];
@@ -90,18 +89,6 @@ fn simulate(seed: u64) -> Result<(), String> {
 #[test]
 fn a_process_is_found_reverted_exactly_if_it_has_forgotten_a_pong_that_arrived() {
     (0..2000).try_for_each(simulate).unwrap();
-}
-
-#[test]
-fn mutations_of_the_ping_counts_are_detected() {
-    for mutation in [
-        Mutation::PingCountedForEveryPeer,
-        Mutation::EndedProcessForgotten,
-    ] {
-        turn_on(Some(mutation));
-        assert!((0..2000).try_for_each(simulate).is_err(), "{mutation:?}");
-    }
-    turn_on(None);
 }
 
 #[test]

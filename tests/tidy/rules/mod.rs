@@ -5,7 +5,6 @@ mod deploy;
 mod documents;
 mod grants;
 mod io;
-mod mutations;
 mod names;
 mod pasted_blocks;
 mod places;
@@ -33,6 +32,5 @@ pub(crate) fn complaints(sources: &[Source]) -> Vec<String> {
     of_each_file
         .chain(type_names::rule(sources))
         .chain(behaviours::rule(sources))
-        .chain(mutations::rule(sources))
         .collect()
 }

@@ -9,7 +9,6 @@ use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::ShardIndex;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_test_kit::effort::tried;
 
 const NODES: u8 = 6;
@@ -280,14 +279,4 @@ fn what_was_acknowledged_stays_readable_while_layouts_follow_each_other() {
             "hand-overs have to end for this test to see them: {taken_over}"
         );
     }
-}
-
-#[test]
-fn the_runs_catch_writes_that_leave_a_version_before_its_readers() {
-    let versions = two_changes();
-    turn_on(Some(Mutation::WritesLeaveAVersionBeforeItsReaders));
-    // The search begins at a seed that is known to catch it.
-    let is_caught = (5..2_000).any(|seed| run(&versions, seed, 300).0.is_some());
-    turn_on(None);
-    assert!(is_caught);
 }

@@ -419,6 +419,19 @@ fn a_voter_promises_only_after_it_has_agreed_with_a_majority_and_leaves_a_trace_
     assert!(trace(&voter) > before);
 }
 
+#[test]
+fn a_voter_answers_a_proposer_only_once_its_vote_is_durable() {
+    for (request, answer) in [
+        (prepare(2), "Promise"),
+        (accept(2, &named("aaa")), "Accepted"),
+    ] {
+        let mut voter = Voter::new();
+        voter.is_disk_held = true;
+        assert_eq!(voter.receive(1, request).told(answer), []);
+        assert_eq!(voter.release_disk().told(answer), [1]);
+    }
+}
+
 /// A voter that has learned from its trace that its disk is an older one.
 fn forgetful() -> Voter {
     let mut voter = Voter::new();

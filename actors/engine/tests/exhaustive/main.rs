@@ -15,24 +15,14 @@ mod step;
 
 use search::search;
 use step::{Bounds, Step};
-use troupe_base::mutation::Mutation;
-use troupe_test_kit::effort::tried;
 
-/// The start and bounds of a search, and the mutations that it must catch.
+/// The start and bounds of a search.
 struct Scenario {
     name: &'static str,
     copies: usize,
     /// The steps before the search begins.
     before: &'static [Step],
     bounds: Bounds,
-    /// The one that is caught soonest comes first. A short test run tries only that one.
-    mutations: &'static [Mutation],
-}
-
-impl Scenario {
-    fn mutations(&self) -> &[Mutation] {
-        &self.mutations[..tried(self.mutations.len(), 1)]
-    }
 }
 
 const NONE: Bounds = Bounds {
@@ -73,12 +63,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 30,
             ..NONE
         },
-        mutations: &[
-            Mutation::MergeReplaces,
-            Mutation::MergeAcknowledgedBeforeTheCommit,
-            Mutation::MergeSentAsDelta,
-            Mutation::OverlayIgnored,
-        ],
     },
     Scenario {
         name: "a write, a round, and a read that spans both",
@@ -91,7 +75,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 12,
             ..NONE
         },
-        mutations: &[Mutation::ClockOfWhatWasMinted],
     },
     Scenario {
         name: "a write and a disk that is lost",
@@ -104,10 +87,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 9,
             ..NONE
         },
-        mutations: &[
-            Mutation::RecoveringReplicaVotes,
-            Mutation::AckOfAnEarlierIncarnationCounted,
-        ],
     },
     Scenario {
         name: "two writes and an older image",
@@ -119,10 +98,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 9,
             ..NONE
         },
-        mutations: &[
-            Mutation::RecoveringReplicaVotes,
-            Mutation::WriterIdReusedAfterDataLoss,
-        ],
     },
     Scenario {
         name: "a second write after a round, and a crash",
@@ -136,11 +111,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 8,
             ..NONE
         },
-        mutations: &[
-            Mutation::StateSentStripped,
-            Mutation::StrippedByAClockNotStored,
-            Mutation::OwnClockLeftOutOfMerges,
-        ],
     },
     Scenario {
         name: "two replicas, of which each is read alone: two writes, a round, and a disk that is lost",
@@ -154,10 +124,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 11,
             ..NONE
         },
-        mutations: &[
-            Mutation::RecoveringReplicaVotes,
-            Mutation::MergeAcknowledgedBeforeTheCommit,
-        ],
     },
     Scenario {
         name: "two replicas, two writes and an older image",
@@ -170,7 +136,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 11,
             ..NONE
         },
-        mutations: &[Mutation::RecoveringReplicaVotes],
     },
     Scenario {
         name: "four replicas, of which any two are read: a write and a disk that is lost",
@@ -183,22 +148,22 @@ const SCENARIOS: &[Scenario] = &[
             steps: 9,
             ..NONE
         },
-        mutations: &[
-            Mutation::RecoveringReplicaVotes,
-            Mutation::MergeAcknowledgedBeforeTheCommit,
-        ],
     },
 ];
 
+/// The scenario that `EXHAUSTIVE_SCENARIO` names, or else all.
+fn selected<S>(scenarios: &[S], name_of: fn(&S) -> &str) -> &[S] {
+    let Ok(name) = std::env::var("EXHAUSTIVE_SCENARIO") else {
+        return scenarios;
+    };
+    let named = scenarios.iter().find(|scenario| name_of(scenario) == name);
+    std::slice::from_ref(named.expect("this search has a scenario of that name"))
+}
+
 #[test]
 fn every_interleaving_keeps_every_promise() {
-    for scenario in SCENARIOS {
-        let found = search(
-            scenario.copies,
-            scenario.before,
-            scenario.bounds.scaled(),
-            None,
-        );
+    for scenario in selected(SCENARIOS, |scenario| scenario.name) {
+        let found = search(scenario.copies, scenario.before, scenario.bounds.scaled());
         println!("{}: {} states", scenario.name, found.states);
         assert!(
             found.broken.is_none(),
@@ -207,31 +172,4 @@ fn every_interleaving_keeps_every_promise() {
             found.broken.unwrap_or_default()
         );
     }
-}
-
-#[test]
-fn every_mutation_is_caught() {
-    let missed: Vec<String> = SCENARIOS
-        .iter()
-        .flat_map(|scenario| {
-            scenario
-                .mutations()
-                .iter()
-                .map(move |mutation| (scenario, *mutation))
-        })
-        .filter_map(|(scenario, mutation)| {
-            let found = search(
-                scenario.copies,
-                scenario.before,
-                scenario.bounds,
-                Some(mutation),
-            );
-            println!("{}: {mutation:?}: {} states", scenario.name, found.states);
-            found
-                .broken
-                .is_none()
-                .then(|| format!("{}: {mutation:?}", scenario.name))
-        })
-        .collect();
-    assert!(missed.is_empty(), "these break nothing: {missed:#?}");
 }

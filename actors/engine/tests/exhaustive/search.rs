@@ -4,7 +4,6 @@
 use crate::cluster::Cluster;
 use crate::step::{Bounds, Step, possible_steps};
 use std::collections::hash_map::{Entry, HashMap};
-use troupe_base::mutation::{Mutation, turn_on};
 
 /// One state in this many is also run to rest, to check convergence.
 const RESTS_EACH: u64 = 64;
@@ -25,13 +24,7 @@ struct Search {
 }
 
 /// Visits every state within the bounds, starting from the state that `before` leads to.
-pub(crate) fn search(
-    copies: usize,
-    before: &[Step],
-    bounds: Bounds,
-    mutation: Option<Mutation>,
-) -> SearchResult {
-    turn_on(mutation);
+pub(crate) fn search(copies: usize, before: &[Step], bounds: Bounds) -> SearchResult {
     let mut cluster = Cluster::new(copies);
     before.iter().for_each(|step| cluster.apply(*step));
     let mut search = Search {
@@ -40,7 +33,6 @@ pub(crate) fn search(
         broken: None,
     };
     search.visit(&cluster, bounds.steps, &mut Vec::new());
-    turn_on(None);
     SearchResult {
         states: search.seen.len(),
         broken: search.broken,

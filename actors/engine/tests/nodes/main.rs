@@ -20,6 +20,7 @@ mod oracle;
 mod plan;
 mod replica;
 mod rest;
+mod restarts;
 mod run;
 mod sample;
 mod takeover;
@@ -32,58 +33,9 @@ use run::{Promise, Run};
 use std::rc::Rc;
 use std::time::Duration;
 use troupe_base::clock::{monotonic_now, wall_now};
-use troupe_base::mutation::turn_on;
 use troupe_test_kit::effort::tried;
 use troupe_test_kit::random::Random;
 use world::World;
-
-/// Known bugs, each with the runs among which a seed must find it. No line names an event.
-const KNOWN_BUGS: &[&str] = &[
-    // These were once in the engine. The seeds choose everything but the scenario.
-    "LastingMarkerExpires --scenario Days",
-    "CopyTakenForLoss --scenario Days",
-    "CorrectionTakenForOldClock --scenario Days",
-    "ChangeAnsweredByAMajority --scenario Days --nodes 3 --workload Access",
-    "LayoutLagNotAwaited --scenario Days --nodes 3 --workload Transfers",
-    "RetiredVersionNotDrained --scenario Days --nodes 3 --workload Transfers",
-    "ReturnedLinkTrusted --scenario Takeovers",
-    "HealedLinkDistrusted --scenario Takeovers",
-    "HealedDiskDistrusted --scenario Takeovers",
-    // These prove the checks. A fitting size and workload only make their searches shorter.
-    "PageCursorOffByOne --nodes 1 --workload Notes",
-    "OverlayIgnored --nodes 1 --workload Notes",
-    "NotifyBeforeCommit --nodes 1 --workload Notes",
-    "AcknowledgedBeforeTheSync --nodes 1 --workload Notes",
-    "DigestsBehindTheCommits --nodes 1 --workload Notes",
-    "ExpiredValueListed --nodes 1 --workload Sessions",
-    "DueValuesCounted --nodes 1 --workload Sessions",
-    "MergeReplaces --nodes 3 --workload Notes",
-    "MergeSentAsDelta --nodes 3 --workload Notes",
-    "MergeAcknowledgedBeforeTheCommit --nodes 3 --workload Notes",
-    "ClockOfWhatWasMinted --nodes 3 --workload Notes",
-    "ItemFromOneReplica --nodes 3 --workload Notes",
-    "AnsweredBeforeTheStore --nodes 3 --workload Jobs",
-    "HiddenByTrustedTime --scenario Days --nodes 1 --workload Sessions",
-    "RevocationDatedAfterSetBack --scenario Days --nodes 1 --workload Access",
-    "HiddenByOwnClock --scenario Clocks",
-    "TtlFromOwnClock --scenario Clocks",
-    "DeletedByOwnClock --scenario Clocks",
-    "PauseUnnoticed --scenario Clocks",
-    "HistoryNotAdopted --scenario Rollbacks",
-    "ComparedHistoryNotAdopted --scenario Rollbacks --nodes 2 --episodes 20",
-    "IdleReadCountsAsReceived --scenario Rollbacks --nodes 1 --episodes 20",
-    "ItemsSentBeforeTheirStamp --scenario Rollbacks --nodes 1",
-];
-
-/// What a short test run searches for.
-const SAMPLED_BUGS: &[&str] = &[
-    "CorrectionTakenForOldClock --scenario Days --nodes 1 --workload Access --episodes 4",
-    "NotifyBeforeCommit --nodes 1 --workload Notes --episodes 1",
-];
-
-/// A search for a known bug gives up after so many seeds. It then misses a bug that one seed in
-/// twenty finds only once in 28,000 times, so a change of the engine needs no new seeds.
-const SEARCH_SEEDS_MAX: u64 = 200;
 
 struct Outcome {
     broken: Option<(Promise, String)>,
@@ -95,7 +47,6 @@ struct Outcome {
 fn simulate(options: &Options, is_printed: bool) -> Outcome {
     let play = || {
         trace::begin(is_printed);
-        turn_on(options.mutation);
         let mut random = Random::new(options.seed);
         let run = Rc::new(Run::new(Plan::draw(options, &mut random), random));
         run.note(format_args!("{:?}", run.plan));
@@ -140,17 +91,6 @@ fn assert_all_hold(options: &str) {
     }
 }
 
-/// The first run that breaks a promise.
-fn search(options: &str) -> Option<Options> {
-    let breaks = |options: &Options| {
-        let broken = simulate(options, false).broken;
-        broken
-            .inspect(|(promise, how)| println!("{options}: {promise:?}: {how}"))
-            .is_some()
-    };
-    Options::parse(options).seeds(SEARCH_SEEDS_MAX).find(breaks)
-}
-
 /// Runs what `TROUPE_SIM_REPLAY` names, or else a short sample.
 #[test]
 fn replay() {
@@ -168,9 +108,6 @@ fn replay() {
             simulated_ms / 1000
         );
         failures += usize::from(broken.is_some());
-        if failures > 0 && options.mutation.is_some() {
-            break;
-        }
     }
     assert_eq!(failures, 0, "runs have broken a promise");
 }
@@ -245,18 +182,6 @@ fn subscribers_are_told_of_each_rollback_and_of_nothing_else() {
         "--scenario Rollbacks --search 24",
         "--scenario Rollbacks --nodes 3 --episodes 6",
     ));
-}
-
-#[test]
-fn real_nodes_reveal_known_bugs() {
-    for bug in tried(KNOWN_BUGS, SAMPLED_BUGS) {
-        let found = search(&format!("--mutation {bug}"));
-        let found = found.unwrap_or_else(|| panic!("no seed finds {bug}"));
-        assert_holds(&Options {
-            mutation: None,
-            ..found
-        });
-    }
 }
 
 /// Begins at `TROUPE_TEST_SEED`, and goes on for `TROUPE_SIM_SECONDS`.

@@ -2,7 +2,6 @@
 
 use crate::plan::{Event, Scenario, Workload};
 use std::fmt::{self, Debug};
-use troupe_base::mutation::Mutation;
 
 const USAGE: &str = "the options are:
   --seed NUMBER
@@ -14,7 +13,6 @@ const USAGE: &str = "the options are:
   --limits NAME       tiny or usual; by default the seed decides
   --pace NAME         busy or usual; by default the seed decides
   --shards all        background work also visits the empty shards, which is far slower
-  --mutation NAME     switches a known bug on; a search ends when it is found
   --search NUMBER     tries so many seeds, and prints a line for each in place of the trace";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,7 +26,6 @@ pub(crate) struct Options {
     pub(crate) has_tiny_limits: Option<bool>,
     pub(crate) is_busy: Option<bool>,
     pub(crate) maintains_all_shards: bool,
-    pub(crate) mutation: Option<Mutation>,
     pub(crate) search: Option<u64>,
 }
 
@@ -44,7 +41,6 @@ impl Options {
             has_tiny_limits: None,
             is_busy: None,
             maintains_all_shards: false,
-            mutation: None,
             search: None,
         }
     }
@@ -71,7 +67,6 @@ impl Options {
                     options.is_busy = Some(value == "busy");
                 }
                 ("--shards", _) if value == "all" => options.maintains_all_shards = true,
-                ("--mutation", _) => options.mutation = Some(named(Mutation::ALL, value)),
                 ("--only", _) => options
                     .only
                     .extend(value.split(',').map(|it| named(&events, it))),
@@ -113,9 +108,6 @@ impl fmt::Display for Options {
         if self.maintains_all_shards {
             write!(f, " --shards all")?;
         }
-        if let Some(mutation) = self.mutation {
-            write!(f, " --mutation {mutation:?}")?;
-        }
         self.only
             .iter()
             .try_for_each(|event| write!(f, " --only {event:?}"))
@@ -130,7 +122,7 @@ fn named<T: Copy + Debug>(all: &[T], name: &str) -> T {
 #[test]
 fn the_printed_options_name_the_same_run() {
     let text = "--scenario Days --seed 7 --nodes 2 --only Night,Sleep --workload Jobs \
-                --limits tiny --pace usual --shards all --mutation MergeReplaces";
+                --limits tiny --pace usual --shards all";
     let options = Options::parse(text);
     assert_eq!(options.only, [Event::Night, Event::Sleep]);
     assert_eq!(Options::parse(&options.to_string()), options);

@@ -13,7 +13,6 @@ use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::ids::SortKey;
 use troupe_base::limits::DELETED_RUN_ROWS_MIN;
-use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, Item, Value};
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
@@ -40,8 +39,8 @@ struct Run {
 }
 
 /// Returns the promises that the run breaks.
-fn run(replicas: u8, seed: u64, mutation: Option<Mutation>) -> BTreeSet<&'static str> {
-    simulate(replicas, mutation, async move |cluster| {
+fn run(replicas: u8, seed: u64) -> BTreeSet<&'static str> {
+    simulate(replicas, async move |cluster| {
         let random = StdRng::seed_from_u64(seed).into();
         let broken = RefCell::default();
         let run = Run {
@@ -185,16 +184,9 @@ fn the_queries_of_a_partition_show_whole_batches_and_never_an_older_one() {
         .flat_map(|replicas| (0..tried(SEEDS, 1)).map(move |seed| (replicas, seed)))
     {
         assert_eq!(
-            run(replicas, seed, None),
+            run(replicas, seed),
             BTreeSet::new(),
             "{replicas} replicas, seed {seed}"
         );
     }
-}
-
-#[test]
-#[ignore = "slow: run `.ci/run`"]
-fn the_runs_catch_differences_that_are_fetched_from_a_later_snapshot() {
-    let mutation = Some(Mutation::DifferencesFetchedFromALaterSnapshot);
-    assert!((0..SEEDS).any(|seed| run(3, seed, mutation).contains(WHOLE)));
 }

@@ -9,7 +9,6 @@ use crate::transactions::Transacting;
 use futures_util::future::{join, join_all};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_quorum::message::Message;
 use troupe_quorum::message::transaction::RequestOutcome;
 use troupe_shard::{Condition, Transition, UnknownCause, WriteError};
@@ -67,26 +66,17 @@ async fn copies_when_answered(cluster: &Cluster, at: usize, key: &str) -> usize 
 
 #[test]
 fn a_forwarder_answers_only_when_its_own_commit_and_the_leaders_are_durable() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let [leader, forwarder, third] = distant(&cluster).await;
         cluster.sever(third);
 
-        for (slow, bug) in [
-            (leader, Mutation::EarlyOutcomeSentBeforeTheCommit),
-            (forwarder, Mutation::EarlyOutcomeUsedBeforeTheCommit),
-        ] {
+        for slow in [leader, forwarder] {
             cluster.nodes[slow]
                 .disk
                 .set_flush(Duration::from_millis(80));
-            for (mutation, copies) in [(None, 2), (Some(bug), 1)] {
-                turn_on(mutation);
-                let key = format!("{slow} {mutation:?}");
-                assert_eq!(
-                    copies_when_answered(&cluster, forwarder, &key).await,
-                    copies,
-                    "{key}"
-                );
-            }
+            let key = format!("slow {slow}");
+            let copies = copies_when_answered(&cluster, forwarder, &key).await;
+            assert_eq!(copies, 2, "{key}");
             cluster.nodes[slow].disk.set_flush(Duration::ZERO);
         }
     });
@@ -94,7 +84,7 @@ fn a_forwarder_answers_only_when_its_own_commit_and_the_leaders_are_durable() {
 
 #[test]
 fn a_commit_that_the_leaders_disk_refuses_sends_no_early_outcome() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let [leader, forwarder, third] = distant(&cluster).await;
         cluster.sever(third);
 
@@ -114,7 +104,7 @@ fn a_commit_that_the_leaders_disk_refuses_sends_no_early_outcome() {
 
 #[test]
 fn a_forwarder_whose_merge_is_lost_slow_or_refused_takes_the_leaders_answer() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let [leader, _, forwarder] = distant(&cluster).await;
         let node = &cluster.nodes[forwarder];
         assert_eq!(round_trips(&cluster, forwarder, "sound").await, 2);
@@ -137,82 +127,70 @@ fn a_forwarder_whose_merge_is_lost_slow_or_refused_takes_the_leaders_answer() {
         sleep(ROUND_TRIP).await;
         node.store.tree().fail(Some(CommitError::DiskFull));
         assert_eq!(round_trips(&cluster, forwarder, "refused").await, 3);
-        turn_on(Some(Mutation::RefusedProposalCountsAsStored));
-        assert_eq!(round_trips(&cluster, forwarder, "mutated").await, 2);
     });
 }
 
 #[test]
 fn an_early_outcome_is_discarded_if_the_leader_has_lost_data_meanwhile() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let [leader, forwarder, _] = distant(&cluster).await;
-        let report_loss = async || {
+        let report_loss = async {
             sleep(WHILE_STORING).await;
             let shards = &cluster.nodes[forwarder].shards;
             let reported = shards.peer_lost_data(partition("pk").shard(), cluster.nodes[leader].id);
             reported.await.expect("the shard runs");
         };
 
-        for (mutation, expected) in [(None, 3), (Some(Mutation::EarlyOutcomeOfALostDiskUsed), 2)] {
-            turn_on(mutation);
-            let key = format!("{mutation:?}");
-            let (trips, ()) = join(round_trips(&cluster, forwarder, &key), report_loss()).await;
-            assert_eq!(trips, expected);
-        }
+        let (trips, ()) = join(round_trips(&cluster, forwarder, "key"), report_loss).await;
+        assert_eq!(trips, 3);
     });
 }
 
 #[test]
 fn an_early_outcome_is_discarded_if_the_forwarder_has_lost_data_since_its_commit() {
-    let trips = |mutation| {
-        simulate(3, mutation, async |cluster| {
-            let [leader, forwarder, _] = distant(&cluster).await;
+    let trips = simulate(3, async |cluster| {
+        let [leader, forwarder, _] = distant(&cluster).await;
 
-            // The forwarder stores after 220 ms, and has the early outcome after 240.
-            cluster.nodes[leader]
-                .disk
-                .set_flush(Duration::from_millis(20));
-            let lose = async {
-                sleep(Duration::from_millis(230)).await;
-                assert_eq!(cluster.held(forwarder, "key"), ["new"]);
-                let shards = &cluster.nodes[forwarder].shards;
-                let lost = shards.transition(partition("pk").shard(), Transition::DataLost);
-                lost.await.expect("the shard runs");
-            };
-            join(round_trips(&cluster, forwarder, "key"), lose).await.0
-        })
-    };
-    assert_eq!(trips(None), 3);
-    assert_eq!(trips(Some(Mutation::EarlyOutcomeOfALostDiskUsed)), 2);
+        // The forwarder stores after 220 ms, and has the early outcome after 240.
+        cluster.nodes[leader]
+            .disk
+            .set_flush(Duration::from_millis(20));
+        let lose = async {
+            sleep(Duration::from_millis(230)).await;
+            assert_eq!(cluster.held(forwarder, "key"), ["new"]);
+            let shards = &cluster.nodes[forwarder].shards;
+            let lost = shards.transition(partition("pk").shard(), Transition::DataLost);
+            lost.await.expect("the shard runs");
+        };
+        join(round_trips(&cluster, forwarder, "key"), lose).await.0
+    });
+    assert_eq!(trips, 3);
 }
 
 #[test]
 fn an_early_outcome_for_a_call_before_the_forwarders_restart_answers_no_new_call() {
-    let is_misled = |mutation| {
-        simulate(3, mutation, async |cluster| {
-            let [leader, forwarder, _] = distant(&cluster).await;
-            let leader = &cluster.nodes[leader];
-            let stale = Message::EarlyOutcomes {
-                proposal: leader.shards.register(partition("pk").shard()).accepted,
-                outcomes: vec![(0, Ok(Vec::new()))],
-            };
-            let to = cluster.nodes[forwarder].id;
-            let peers = cluster.network.node(leader.id);
-            peers
-                .tell(to, Subsystem::Replication, stale.encode().into())
-                .expect("the link is up");
+    let is_misled = simulate(3, async |cluster| {
+        let [leader, forwarder, _] = distant(&cluster).await;
+        let leader = &cluster.nodes[leader];
+        let stale = Message::EarlyOutcomes {
+            proposal: leader.shards.register(partition("pk").shard()).accepted,
+            outcomes: vec![(0, Ok(Vec::new()))],
+        };
+        let to = cluster.nodes[forwarder].id;
+        let peers = cluster.network.node(leader.id);
+        peers
+            .tell(to, Subsystem::Replication, stale.encode().into())
+            .expect("the link is up");
 
-            // The item exists, so the true answer is a refusal.
-            create(&cluster, forwarder, "first").await.is_ok()
-        })
-    };
-    assert!(!is_misled(None));
-    assert!(is_misled(Some(Mutation::CallsNumberedFromZero)));
+        // The item exists, so the true answer is a refusal.
+        create(&cluster, forwarder, "first").await.is_ok()
+    });
+    assert!(!is_misled);
 }
 
 #[test]
 fn a_group_costs_one_more_message_for_a_distant_replica_and_none_for_other_forwarders() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let [_, forwarder, _] = distant(&cluster).await;
         let further_messages = async |at: usize, key: &str| {
             let before = cluster.network.traffic().messages;
@@ -234,7 +212,7 @@ fn a_group_costs_one_more_message_for_a_distant_replica_and_none_for_other_forwa
 
 #[test]
 fn a_relay_that_is_a_replica_saves_a_round_trip_too() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let [leader, _, cut] = distant(&cluster).await;
         cluster
             .network
@@ -250,7 +228,7 @@ fn a_relay_that_is_a_replica_saves_a_round_trip_too() {
 
 #[test]
 fn a_relay_that_loses_the_leader_during_a_transaction_leaves_its_outcome_unknown() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let [leader, relay, cut] = distant(&cluster).await;
         let cut_from_leader = |at: usize| {
             let [one, other] = [leader, at].map(|at| cluster.nodes[at].id);

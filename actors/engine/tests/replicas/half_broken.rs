@@ -10,7 +10,6 @@ use std::cell::RefCell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use troupe_base::limits::PROBATION_S;
-use troupe_base::mutation::Mutation;
 use troupe_causality::Value;
 use troupe_quorum::message::transaction::ItemAction;
 use troupe_shard::WriteError;
@@ -131,22 +130,20 @@ async fn play(cluster: &Cluster, trouble: Trouble, seed: u64) -> Observed {
     }
 }
 
-fn run(trouble: Trouble, seed: u64, mutation: Option<Mutation>) -> Observed {
-    let observed = simulate(3, mutation, async move |cluster| {
-        play(&cluster, trouble, seed).await
-    });
-    println!("{trouble:?}, seed {seed}, {mutation:?}: {observed:?}");
+fn run(trouble: Trouble, seed: u64) -> Observed {
+    let observed = simulate(3, async move |cluster| play(&cluster, trouble, seed).await);
+    println!("{trouble:?}, seed {seed}: {observed:?}");
     observed
 }
 
 /// A lost link leaves the request on it unknown. The gap includes five transactions of 50 ms.
-fn is_kept(trouble: Trouble, seed: u64, mutation: Option<Mutation>) -> bool {
+fn is_kept(trouble: Trouble, seed: u64) -> bool {
     let Observed {
         gap,
         settled,
         unknown,
         ..
-    } = run(trouble, seed, mutation);
+    } = run(trouble, seed);
     let unknown_max = usize::from(matches!(trouble, Trouble::Tunnel | Trouble::TunnelToOne));
     gap <= GAP_MAX + Duration::from_millis(250) && settled <= GAP_MAX / 10 && unknown <= unknown_max
 }
@@ -156,10 +153,9 @@ fn check(troubles: &[Trouble]) {
         .iter()
         .flat_map(|trouble| (0..seeds(3)).map(|seed| (*trouble, seed)));
     let broken: Vec<_> = runs
-        .filter(|(trouble, seed)| !is_kept(*trouble, *seed, None))
+        .filter(|(trouble, seed)| !is_kept(*trouble, *seed))
         .collect();
     assert_eq!(broken, []);
-    assert!(!is_kept(troubles[0], 0, Some(Mutation::FailuresForgotten)));
 }
 
 #[test]
@@ -182,8 +178,8 @@ fn a_leader_behind_a_tunnel_that_drops_large_packets_leads_last() {
 
 #[test]
 fn a_leader_behind_a_tunnel_leads_last_even_if_all_links_are_on_probation() {
-    let is_kept = |seed, mutation| {
-        let observed = simulate(3, mutation, async move |cluster| {
+    let is_kept = |seed| {
+        let observed = simulate(3, async move |cluster| {
             let [one, other] = [1, 2].map(|place| cluster.nodes[cluster.leaders()[place]].id);
             // Two relapses make the probation between the sound replicas outlast the run, and it
             // counts three losses.
@@ -193,16 +189,15 @@ fn a_leader_behind_a_tunnel_leads_last_even_if_all_links_are_on_probation() {
             }
             play(&cluster, Trouble::Tunnel, seed).await
         });
-        println!("seed {seed}, {mutation:?}: {observed:?}");
+        println!("seed {seed}: {observed:?}");
         observed.settled <= GAP_MAX / 10 && observed.unknown <= 1
     };
-    assert!((0..seeds(3)).all(|seed| is_kept(seed, None)));
-    assert!(!is_kept(0, Some(Mutation::ReturnedLinkTrusted)));
+    assert!((0..seeds(3)).all(is_kept));
 }
 
 #[test]
 fn a_node_whose_links_have_all_just_returned_keeps_the_order_of_the_leaders() {
-    simulate(3, None, async move |cluster| {
+    simulate(3, async move |cluster| {
         let leaders = cluster.leaders();
         let [first, second, last] = [0, 1, 2].map(|place| &cluster.nodes[leaders[place]]);
         for peer in [last, first] {
@@ -222,14 +217,14 @@ fn disks_that_are_all_slow_move_no_leader_for_good() {
         .into_iter()
         .flat_map(|ms| (0..seeds(3)).map(move |seed| (ms, seed)))
     {
-        let observed = run(Trouble::SlowDisks(ms), seed, None);
+        let observed = run(Trouble::SlowDisks(ms), seed);
         assert!(observed.has_stayed && observed.unknown == 0, "{observed:?}");
     }
 }
 
 #[test]
 fn a_disk_that_has_recovered_leads_again_and_later_after_a_relapse() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let first = cluster.leaders()[0];
         set(&cluster, 3).await.expect("all are sound");
         let own = leader(&cluster);

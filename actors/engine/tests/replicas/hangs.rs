@@ -55,7 +55,7 @@ async fn longest_gap_at(cluster: &Cluster, node: usize) -> Duration {
 fn no_client_goes_five_seconds_without_success_when_a_replica_hangs() {
     let hangs = (0..3).flat_map(|hung| [(hung, 3), (hung, 7), (hung, 70)]);
     for (hung, hangs_after_ms) in hangs.take(tried(usize::MAX, 1)) {
-        let gaps = simulate(3, None, async move |cluster| {
+        let gaps = simulate(3, async move |cluster| {
             for (from, to) in cluster
                 .nodes
                 .iter()

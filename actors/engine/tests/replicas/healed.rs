@@ -11,7 +11,6 @@ use std::cell::RefCell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::limits::PROBATION_S;
-use troupe_base::mutation::Mutation;
 use troupe_test_engines::{Cluster, partition};
 use troupe_test_kit::effort::{seeds, tried};
 use troupe_transactions::Fitness;
@@ -186,8 +185,8 @@ fn round(cluster: &Cluster) -> u64 {
     rounds[1]
 }
 
-fn broken(healed: Healed, fault: Fault, seed: u64, mutation: Option<Mutation>) -> Option<String> {
-    let observed = simulate(3, mutation, async move |cluster| {
+fn broken(healed: Healed, fault: Fault, seed: u64) -> Option<String> {
+    let observed = simulate(3, async move |cluster| {
         let story = Story {
             cluster,
             random: StdRng::seed_from_u64(seed).into(),
@@ -202,19 +201,13 @@ fn broken(healed: Healed, fault: Fault, seed: u64, mutation: Option<Mutation>) -
 /// one in place, and ruled out the only relay.
 #[test]
 fn a_fault_that_has_healed_does_not_prolong_the_next_takeover() {
-    let links = Mutation::HealedLinkDistrusted;
     let stories = [
-        (Healed::Link(0, 1), Fault::Cut(2), links),
-        (Healed::LinksOf(1), Fault::Stall, links),
-        (
-            Healed::Disk(1),
-            Fault::SlowDisk,
-            Mutation::HealedDiskDistrusted,
-        ),
+        (Healed::Link(0, 1), Fault::Cut(2)),
+        (Healed::LinksOf(1), Fault::Stall),
+        (Healed::Disk(1), Fault::SlowDisk),
     ];
-    for (healed, fault, mutation) in stories.into_iter().take(tried(stories.len(), 1)) {
-        assert_eq!(broken(healed, fault, 0, None), None);
-        assert_ne!(broken(healed, fault, 0, Some(mutation)), None);
+    for (healed, fault) in stories.into_iter().take(tried(stories.len(), 1)) {
+        assert_eq!(broken(healed, fault, 0), None);
     }
 }
 
@@ -244,7 +237,7 @@ fn no_fault_that_has_healed_prolongs_any_takeover() {
             found.extend(
                 faults
                     .iter()
-                    .filter_map(|fault| broken(healed, *fault, seed, None)),
+                    .filter_map(|fault| broken(healed, *fault, seed)),
             );
         }
     }
@@ -254,7 +247,7 @@ fn no_fault_that_has_healed_prolongs_any_takeover() {
 /// Its next dropout then costs the other nodes nothing.
 #[test]
 fn a_node_that_was_cut_off_leads_again_only_after_its_probation() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let first = cluster.leaders()[0];
         set(&cluster, first).await.expect("all are sound");
         let own = leader(&cluster);

@@ -7,7 +7,6 @@ use tokio::time::sleep;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::ANTI_ENTROPY_INTERVAL_MS;
-use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, StoreChange, Timeline, Value};
 use troupe_control::layout::ShardSet;
 use troupe_control::{Command, KeyId, Limits, SecretKey};
@@ -133,23 +132,20 @@ fn a_stamp_that_is_dated_in_the_future_signs_users_out_only_once() {
 /// Regression: a former replica without further writes vouched for what its successor had lost.
 #[test]
 fn a_history_that_was_handed_over_vouches_for_no_later_stamp() {
-    let vouches = |mutation| {
-        simulate_with_limits(1, ShardLimits::default(), mutation, async |cluster| {
-            let replicas = &cluster.nodes[0].replicas;
-            let query = HistoryQuery {
-                shards: ShardSet::ALL,
-                changes: Vec::new(),
-                purpose: HistoryPurpose::HandOver,
-            };
-            let entries = replicas.router().own_history(&query).await.entries;
+    let vouches = simulate_with_limits(1, ShardLimits::default(), async |cluster| {
+        let replicas = &cluster.nodes[0].replicas;
+        let query = HistoryQuery {
+            shards: ShardSet::ALL,
+            changes: Vec::new(),
+            purpose: HistoryPurpose::HandOver,
+        };
+        let entries = replicas.router().own_history(&query).await.entries;
 
-            let stamp = replicas.stamp(&partition("pk")).await;
-            let read = stamp.expect("the node is up").read;
-            read.missing(|change| !vouched_shards(&entries, change).is_empty()) == 0
-        })
-    };
-    assert!(!vouches(None));
-    assert!(vouches(Some(Mutation::HandOverLeavesNoChange)));
+        let stamp = replicas.stamp(&partition("pk")).await;
+        let read = stamp.expect("the node is up").read;
+        read.missing(|change| !vouched_shards(&entries, change).is_empty()) == 0
+    });
+    assert!(!vouches);
 }
 
 fn progress_of(cluster: &Cluster, at: usize) -> StoreProgress {

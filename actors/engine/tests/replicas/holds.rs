@@ -8,14 +8,13 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::STALLED_AFTER_MS;
-use troupe_base::mutation::Mutation;
 use troupe_quorum::message::transaction::TransactionBody;
 use troupe_shard::{Condition, UnknownCause, WriteError};
 use troupe_test_engines::{BUCKET, until};
 
 #[test]
 fn a_hold_reaches_a_node_through_the_others() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
         let backup = &cluster.nodes[0].replicas;
         let writer = &cluster.nodes[2].replicas;
@@ -39,7 +38,7 @@ fn a_hold_reaches_a_node_through_the_others() {
 
 #[test]
 fn a_hold_passes_over_an_isolated_node_which_then_does_not_acknowledge_its_batch() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
         let backup = &cluster.nodes[0].replicas;
         let writer = &cluster.nodes[2].replicas;
@@ -61,7 +60,7 @@ fn a_hold_passes_over_an_isolated_node_which_then_does_not_acknowledge_its_batch
 
 #[test]
 fn a_node_that_was_cut_off_together_with_another_does_not_acknowledge_its_batch() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
         let backup = &cluster.nodes[0].replicas;
         let writer = &cluster.nodes[2].replicas;
@@ -84,7 +83,7 @@ fn a_node_that_was_cut_off_together_with_another_does_not_acknowledge_its_batch(
 
 #[test]
 fn a_hold_has_not_lasted_if_a_node_has_died_or_was_back_for_a_moment() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
         let backup = &cluster.nodes[0].replicas;
         assert!(backup.hold_batches(&ids, BUCKET, 1).await);
@@ -105,12 +104,8 @@ fn a_hold_has_not_lasted_if_a_node_has_died_or_was_back_for_a_moment() {
 /// A node dies so long after it has received a transaction, while each commit takes 100 ms. It is
 /// the shard's leader, or only a gateway. Returns whether the transaction was stored at a surviving
 /// replica during the next hold, and in the end.
-fn stored_after_a_death(
-    is_leader: bool,
-    after_ms: u64,
-    mutation: Option<Mutation>,
-) -> (bool, bool) {
-    simulate(3, mutation, async move |cluster| {
+fn stored_after_a_death(is_leader: bool, after_ms: u64) -> (bool, bool) {
+    simulate(3, async move |cluster| {
         let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
         let dying = if is_leader { cluster.leaders()[0] } else { 3 };
         let survivor = cluster.leaders()[2];
@@ -151,15 +146,9 @@ fn stored_after_a_death(
 fn the_transaction_of_a_dead_node_is_stored_before_the_next_hold_succeeds() {
     for (is_leader, after_ms) in [(true, 10), (true, 150), (false, 10), (false, 150)] {
         assert_eq!(
-            stored_after_a_death(is_leader, after_ms, None),
+            stored_after_a_death(is_leader, after_ms),
             (true, true),
             "{is_leader} {after_ms}"
-        );
-    }
-    for after_ms in [10, 150] {
-        assert_eq!(
-            stored_after_a_death(true, after_ms, Some(Mutation::LostNodeNotAwaited)),
-            (false, true)
         );
     }
 }
@@ -174,7 +163,7 @@ fn a_hold_waits_for_a_transaction_whose_client_has_hung_up_or_was_told_no_outcom
         (3, 3, true),
     ];
     for (replicas, gateway, hangs_up) in cases {
-        simulate(replicas, None, async move |cluster| {
+        simulate(replicas, async move |cluster| {
             let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
             let writer = &cluster.nodes[gateway].replicas;
             let stall = Duration::from_millis(STALLED_AFTER_MS / 2);

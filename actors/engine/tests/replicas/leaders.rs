@@ -149,7 +149,7 @@ fn broken(change: Change) -> Vec<String> {
         .into_iter()
         .take(tried(RUNS.len(), 1))
         .filter_map(|(condition, percent)| {
-            let observed = simulate(3, None, async move |cluster| {
+            let observed = simulate(3, async move |cluster| {
                 play(cluster, condition, change, percent).await
             });
             let Observed {
@@ -197,7 +197,7 @@ fn a_node_that_is_cut_from_the_leader_goes_through_the_third_one() {
 /// given way.
 #[test]
 fn the_first_leader_does_not_wait_for_a_rival_that_has_gone() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let first = cluster.leaders()[0];
         cluster
             .nodes
@@ -236,7 +236,7 @@ fn the_first_leader_does_not_wait_for_a_rival_that_has_gone() {
 /// leaders competed.
 #[test]
 fn a_replica_that_is_asked_to_settle_does_not_interrupt_the_leader() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let [first, second, third] = cluster.leaders()[..] else {
             panic!("three replicas")
         };
@@ -276,7 +276,7 @@ fn a_replica_that_is_asked_to_settle_does_not_interrupt_the_leader() {
 fn a_replica_that_has_missed_many_takes_does_not_hold_up_the_next() {
     const MISSED: usize = 3_000;
     for away in 0..tried(2, 1) {
-        simulate(3, None, async move |cluster| {
+        simulate(3, async move |cluster| {
             let leaders = cluster.leaders();
             let key = |number: usize| format!("job {number:05}");
             let set_all = async |value: Value<'static>| {
@@ -321,7 +321,7 @@ fn a_replica_that_has_missed_many_takes_does_not_hold_up_the_next() {
 
 #[test]
 fn ballots_offers_relays_and_hand_overs_are_counted() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let [first, second, _] = cluster.leaders()[..] else {
             panic!("three replicas")
         };

@@ -6,12 +6,11 @@ use crate::watches::subscriber::list_feed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use troupe_base::clock::wall_now;
-use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, SeenMarker, Value};
 use troupe_polls::feed::{Feed, FeedEvent, PartitionPositions};
 use troupe_polls::range_poll::{PollVerdict, RangeChange, renewal_of};
 use troupe_quorum::ReadError;
-use troupe_shard::{PollError, ShardLimits};
+use troupe_shard::ShardLimits;
 use troupe_store::SerialNumber;
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{Cluster, partition};
@@ -29,10 +28,9 @@ fn limits() -> ShardLimits {
 /// Runs `follow` while an item of a neighbouring partition is deleted, and its tombstone is
 /// collected after the delay.
 fn beside_a_collection<T: Send + 'static>(
-    mutation: Option<Mutation>,
     follow: impl AsyncFnOnce(&Cluster, Instant) -> T + Send + 'static,
 ) -> T {
-    simulate_with_limits(3, limits(), mutation, async |cluster| {
+    simulate_with_limits(3, limits(), async |cluster| {
         let shard = partition("pk").shard();
         let neighbour = (0_u32..)
             .map(|number| number.to_string())
@@ -88,21 +86,15 @@ async fn poll(cluster: &Cluster, node: usize, seen: SeenMarker) -> Result<SeenMa
 
 #[test]
 fn a_client_that_keeps_polling_never_loses_its_marker() {
-    let outcome = |mutation| {
-        beside_a_collection(mutation, async |cluster, end| {
-            let mut marker = SeenMarker::default();
-            for node in (0..4).cycle().take_while(|_| Instant::now() < end) {
-                marker = poll(cluster, node, marker).await?;
-                sleep(DELAY / 24).await;
-            }
-            Ok::<(), ReadError>(())
-        })
-    };
-    assert_eq!(outcome(None), Ok(()));
-    assert_eq!(
-        outcome(Some(Mutation::QuietMarkerNotRenewed)),
-        Err(ReadError::Poll(PollError::MarkerExpired))
-    );
+    let outcome = beside_a_collection(async |cluster, end| {
+        let mut marker = SeenMarker::default();
+        for node in (0..4).cycle().take_while(|_| Instant::now() < end) {
+            marker = poll(cluster, node, marker).await?;
+            sleep(DELAY / 24).await;
+        }
+        Ok::<(), ReadError>(())
+    });
+    assert_eq!(outcome, Ok(()));
 }
 
 /// The replica that was away has no pair in the marker, whose other pairs are as old as the last
@@ -110,7 +102,7 @@ fn a_client_that_keeps_polling_never_loses_its_marker() {
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
-    let outcome = simulate_with_limits(3, limits(), None, async |cluster| {
+    let outcome = simulate_with_limits(3, limits(), async |cluster| {
         cluster
             .write(0, "key", Context::empty(), "v")
             .await
@@ -127,27 +119,24 @@ fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_watch_that_stayed_connected_resumes_without_a_reset() {
-    let resets = |mutation| {
-        beside_a_collection(mutation, async |cluster, end| {
-            let mut markers = PartitionPositions::new();
-            let mut resets = 0;
-            for node in [3, 0] {
-                let mut feed = list_feed(&cluster.nodes[node].replicas, &["pk"], &markers, false);
-                let mut emit = |event: FeedEvent<'_, PartitionPositions>| match event {
-                    FeedEvent::Reset(..) => resets += 1,
-                    FeedEvent::Position(reached) => markers.clone_from(reached),
-                    FeedEvent::Item(..) | FeedEvent::Prune { .. } | FeedEvent::Ready => {}
-                };
-                while !feed
-                    .next_page(usize::MAX, &mut emit)
-                    .await
-                    .expect("all nodes are up")
-                    || timeout_at(end, feed.changed()).await.is_ok()
-                {}
-            }
-            resets
-        })
-    };
-    assert_eq!(resets(None), 1, "a watch begins with one");
-    assert_eq!(resets(Some(Mutation::QuietMarkerNotRenewed)), 2);
+    let resets = beside_a_collection(async |cluster, end| {
+        let mut markers = PartitionPositions::new();
+        let mut resets = 0;
+        for node in [3, 0] {
+            let mut feed = list_feed(&cluster.nodes[node].replicas, &["pk"], &markers, false);
+            let mut emit = |event: FeedEvent<'_, PartitionPositions>| match event {
+                FeedEvent::Reset(..) => resets += 1,
+                FeedEvent::Position(reached) => markers.clone_from(reached),
+                FeedEvent::Item(..) | FeedEvent::Prune { .. } | FeedEvent::Ready => {}
+            };
+            while !feed
+                .next_page(usize::MAX, &mut emit)
+                .await
+                .expect("all nodes are up")
+                || timeout_at(end, feed.changed()).await.is_ok()
+            {}
+        }
+        resets
+    });
+    assert_eq!(resets, 1, "a watch begins with one");
 }

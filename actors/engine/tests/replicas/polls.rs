@@ -184,7 +184,7 @@ fn a_poller_subscribes_at_a_replica_that_it_read() {
 
 #[test]
 fn a_poller_is_woken_by_a_write_at_a_replica_that_only_its_read_reached() {
-    let is_woken = simulate(3, None, async |cluster| {
+    let is_woken = simulate(3, async |cluster| {
         let (mut watch, other, readers) = subscribe_and_read_elsewhere(&cluster).await;
         cluster.nodes[3]
             .replicas
@@ -466,7 +466,7 @@ fn a_subscriber_receives_a_write_that_one_replica_had_first() {
 #[test]
 fn a_replica_waits_for_a_commit_that_the_poller_has_but_no_longer_than_a_round_trip() {
     const ROUND_TRIP: Duration = Duration::from_millis(100);
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         cluster
             .write(0, "a", Context::empty(), "v")
             .await

@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::limits::{LATE_COMMIT_MS, STALLED_AFTER_MS};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Value};
 use troupe_quorum::message::transaction::{TakeKind, TakeQuery, TransactionBody};
 use troupe_quorum::range_read::tombstone;
@@ -69,20 +68,17 @@ struct Run {
 /// Runs a story with paused time, on a thread of its own. Node `replicas` is a gateway only.
 pub(crate) fn simulate<T: Send + 'static>(
     replicas: u8,
-    mutation: Option<Mutation>,
     story: impl AsyncFnOnce(Cluster) -> T + Send + 'static,
 ) -> T {
-    simulate_with_limits(replicas, ShardLimits::default(), mutation, story)
+    simulate_with_limits(replicas, ShardLimits::default(), story)
 }
 
 pub(crate) fn simulate_with_limits<T: Send + 'static>(
     replicas: u8,
     limits: ShardLimits,
-    mutation: Option<Mutation>,
     story: impl AsyncFnOnce(Cluster) -> T + Send + 'static,
 ) -> T {
     let run = move || {
-        turn_on(mutation);
         with_paused_time(async {
             story(Cluster::start_with_limits(replicas, replicas + 1, limits).await).await
         })
@@ -91,8 +87,8 @@ pub(crate) fn simulate_with_limits<T: Send + 'static>(
 }
 
 /// Returns the promise that the run breaks.
-fn run(trouble: Trouble, seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
-    let observed = simulate(3, mutation, async move |cluster| {
+fn run(trouble: Trouble, seed: u64) -> Result<(), String> {
+    let observed = simulate(3, async move |cluster| {
         let run = Run {
             cluster,
             random: StdRng::seed_from_u64(seed).into(),
@@ -316,25 +312,16 @@ fn one_sick_node_or_link_leaves_no_outcome_unknown_and_loses_no_job() {
     let troubles = tried(troubles.to_vec(), vec![Trouble::StalledLeader]);
     let runs = troubles
         .into_iter()
-        .flat_map(|trouble| (0..seeds).map(move |seed| run(trouble, seed, None)));
+        .flat_map(|trouble| (0..seeds).map(move |seed| run(trouble, seed)));
     let broken: Vec<String> = runs.filter_map(Result::err).collect();
     assert!(broken.is_empty(), "{broken:#?}");
-}
-
-#[test]
-fn the_runs_catch_a_take_that_trusts_its_candidates() {
-    let mutation = Some(Mutation::TakeTrustsItsCandidates);
-    let is_caught = |seed| {
-        run(Trouble::SlowNode, seed, mutation).is_err_and(|broken| broken.starts_with("no job is"))
-    };
-    assert!((0..20).any(is_caught));
 }
 
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn nothing_is_proposed_for_a_client_that_has_gone() {
     let is_written = |through_gateway: bool| {
-        simulate(3, None, async move |cluster| {
+        simulate(3, async move |cluster| {
             let leader = cluster.leaders()[0];
             cluster.nodes[leader]
                 .disk
@@ -359,7 +346,7 @@ fn nothing_is_proposed_for_a_client_that_has_gone() {
 
 #[test]
 fn a_sole_replica_with_a_stalled_disk_takes_a_job_only_for_a_client_that_waits() {
-    simulate(1, None, async |cluster| {
+    simulate(1, async |cluster| {
         cluster
             .write(0, "job", Context::empty(), "work")
             .await
@@ -383,7 +370,7 @@ fn a_sole_replica_with_a_stalled_disk_takes_a_job_only_for_a_client_that_waits()
 
 #[test]
 fn a_leader_that_stops_finishes_what_it_has_begun_and_sends_the_rest_to_the_next() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let leader = cluster.leaders()[0];
         cluster.nodes[leader]
             .disk
@@ -407,8 +394,8 @@ fn a_leader_that_stops_finishes_what_it_has_begun_and_sends_the_rest_to_the_next
 /// returned the item.
 #[test]
 fn an_item_that_a_take_has_reported_as_gone_stays_gone() {
-    let comes_back = |mutation, deleter: usize, range: KeyRange| {
-        simulate(3, mutation, async move |cluster| {
+    let comes_back = |deleter: usize, range: KeyRange| {
+        simulate(3, async move |cluster| {
             let leaders = cluster.leaders();
             let deleting = &cluster.nodes[leaders[deleter]];
             cluster.sever(leaders[1 - deleter]);
@@ -448,11 +435,6 @@ fn an_item_that_a_take_has_reported_as_gone_stays_gone() {
     let mut single = KeyRange::prefix("job");
     single.end_at("job");
     for (deleter, range) in [(0, single), (1, KeyRange::all())] {
-        assert!(!comes_back(None, deleter, range.clone()));
-        assert!(comes_back(
-            Some(Mutation::OmittedTombstonesNotCompared),
-            deleter,
-            range
-        ));
+        assert!(!comes_back(deleter, range));
     }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::ids::{ItemKey, NodeId, SortKey};
 use troupe_base::limits::{PAGE_ITEMS_MAX, PAGE_SIBLINGS_MAX};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Item, Value};
 use troupe_control::layout::{Layout, LayoutParameters, NodeRole, StagedRole};
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
@@ -84,21 +83,11 @@ async fn refuse_the_repair(cluster: &Cluster, at: usize) {
     );
 }
 
-/// Whether the story returns `true` as the code is, and `false` with the mutation.
-fn holds_only_without(mutation: Mutation, story: impl AsyncFn() -> bool) -> bool {
-    let outcomes = [None, Some(mutation)].map(|mutation| {
-        turn_on(mutation);
-        with_paused_time(story())
-    });
-    turn_on(None);
-    outcomes == [true, false]
-}
-
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_write_quorum_holds_what_a_range_read_returns() {
     for (copies, write_quorum) in [(2, 2), (3, 2), (4, 3), (5, 3)] {
-        let is_held = holds_only_without(Mutation::PageReturnedBeforeTheRepair, async || {
+        with_paused_time(async {
             let cluster =
                 Cluster::with_layout(layout_of_copies(copies, copies, copies), copies).await;
             cluster
@@ -114,85 +103,81 @@ fn a_write_quorum_holds_what_a_range_read_returns() {
                     .expect("a quorum"),
                 ["key"]
             );
-            holders(&cluster, "key", "new") >= write_quorum
+            assert!(
+                holders(&cluster, "key", "new") >= write_quorum,
+                "of {copies}"
+            );
         });
-        assert!(is_held, "of {copies}");
     }
 }
 
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn the_next_layout_version_holds_what_a_range_read_returns() {
-    assert!(holds_only_without(
-        Mutation::PageNotSentToTheNextVersion,
-        async || {
-            // The first three nodes hand everything over to the last three.
-            let all = layout_of_copies(6, 6, 3);
-            let first = layout_of_copies(3, 6, 3);
-            let all = all.version();
-            let first = first.version();
-            let change = |(node, role): (&NodeId, &NodeRole)| match first.roles[node].capacity_bytes
-            {
-                Some(_) => (*node, StagedRole::Remove),
-                None => (*node, StagedRole::Assign(role.clone())),
-            };
-            let changes: BTreeMap<_, _> = all.roles.iter().map(change).collect();
-            let next = first
-                .next(&changes, LayoutParameters::replicated(3))
-                .expect("an assignment");
-            let layout = Layout::of(
-                [Arc::new(first.clone()), Arc::new(next)],
-                BTreeMap::new(),
-                0,
-            );
-            let cluster = Cluster::with_layout(layout, 6).await;
-            cluster
-                .write_only_at(0, "key", Context::empty(), "new")
-                .await;
-            assert_eq!(
-                keys(&cluster.nodes[0].replicas, KeyRange::all())
-                    .await
-                    .expect("a quorum"),
-                ["key"]
-            );
-            (3..6)
-                .filter(|at| cluster.held(*at, "key") == ["new"])
-                .count()
-                >= 2
-        }
-    ));
+    with_paused_time(async {
+        // The first three nodes hand everything over to the last three.
+        let all = layout_of_copies(6, 6, 3);
+        let first = layout_of_copies(3, 6, 3);
+        let all = all.version();
+        let first = first.version();
+        let change = |(node, role): (&NodeId, &NodeRole)| match first.roles[node].capacity_bytes {
+            Some(_) => (*node, StagedRole::Remove),
+            None => (*node, StagedRole::Assign(role.clone())),
+        };
+        let changes: BTreeMap<_, _> = all.roles.iter().map(change).collect();
+        let next = first
+            .next(&changes, LayoutParameters::replicated(3))
+            .expect("an assignment");
+        let layout = Layout::of(
+            [Arc::new(first.clone()), Arc::new(next)],
+            BTreeMap::new(),
+            0,
+        );
+        let cluster = Cluster::with_layout(layout, 6).await;
+        cluster
+            .write_only_at(0, "key", Context::empty(), "new")
+            .await;
+        assert_eq!(
+            keys(&cluster.nodes[0].replicas, KeyRange::all())
+                .await
+                .expect("a quorum"),
+            ["key"]
+        );
+        let holders = (3..6).filter(|at| cluster.held(*at, "key") == ["new"]);
+        assert!(holders.count() >= 2);
+    });
 }
 
 #[test]
 fn a_value_that_a_listing_lacks_does_not_return_from_a_replica_that_it_did_not_read() {
-    assert!(holds_only_without(
-        Mutation::OmittedTombstonesNotCompared,
-        async || {
-            let cluster = Cluster::start(3, 3).await;
-            cluster.sever(1);
-            cluster
-                .write(0, "key", Context::empty(), "old")
-                .await
-                .expect("two replicas are up");
-            delete_only_at(
-                &cluster,
-                0,
-                "key",
-                &cluster.held_of(0, "pk", "key").token_context(),
-                1,
-            )
-            .await;
-            cluster.reconnect(1);
-            cluster.sever(2);
-            assert_eq!(
-                keys(&cluster.nodes[0].replicas, KeyRange::all()).await,
-                Some(Vec::new())
-            );
-            cluster.reconnect(2);
-            cluster.sever(0);
-            keys(&cluster.nodes[1].replicas, KeyRange::all()).await == Some(Vec::new())
-        }
-    ));
+    with_paused_time(async {
+        let cluster = Cluster::start(3, 3).await;
+        cluster.sever(1);
+        cluster
+            .write(0, "key", Context::empty(), "old")
+            .await
+            .expect("two replicas are up");
+        delete_only_at(
+            &cluster,
+            0,
+            "key",
+            &cluster.held_of(0, "pk", "key").token_context(),
+            1,
+        )
+        .await;
+        cluster.reconnect(1);
+        cluster.sever(2);
+        assert_eq!(
+            keys(&cluster.nodes[0].replicas, KeyRange::all()).await,
+            Some(Vec::new())
+        );
+        cluster.reconnect(2);
+        cluster.sever(0);
+        assert_eq!(
+            keys(&cluster.nodes[1].replicas, KeyRange::all()).await,
+            Some(Vec::new())
+        );
+    });
 }
 
 #[test]

@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep, timeout};
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::{CUT_OFF_AFTER_MS, REVOCATION_REFRESH_MS};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_control::{ClockCorrections, Command, KeyId, Limits, Revocation, SecretKey};
 use troupe_replication::UserRevocations;
 use troupe_test_engines::{BUCKET, Cluster, until, with_cluster, with_paused_time};
@@ -126,29 +125,25 @@ fn a_node_reads_for_the_users_whose_requests_are_under_way_and_for_no_others() {
 
 #[test]
 fn a_read_that_a_revocation_overtakes_does_not_lift_it() {
-    for mutation in [None, Some(Mutation::RevocationsReplacedByRead)] {
-        with_cluster(async |cluster| {
-            turn_on(mutation);
-            let [near, far, farther, gateway] = [0, 1, 2, 3].map(|at| cluster.nodes[at].id);
-            cluster
-                .network
-                .delay(far, gateway, Duration::from_millis(500));
-            cluster
-                .network
-                .delay(farther, gateway, Duration::from_millis(500));
-            cluster
-                .network
-                .delay(near, gateway, Duration::from_millis(500));
-            let overtaking = async {
-                sleep(Duration::from_millis(300)).await;
-                cluster.network.delay(near, gateway, Duration::ZERO);
-                assert!(revoke(&cluster, 0, "/", 5).await);
-            };
-            let (request, ()) = join(begin_request(&cluster, 3, "/"), overtaking).await;
-            assert_eq!(is_revoked(&request, 5), Some(mutation.is_none()));
-            turn_on(None);
-        });
-    }
+    with_cluster(async |cluster| {
+        let [near, far, farther, gateway] = [0, 1, 2, 3].map(|at| cluster.nodes[at].id);
+        cluster
+            .network
+            .delay(far, gateway, Duration::from_millis(500));
+        cluster
+            .network
+            .delay(farther, gateway, Duration::from_millis(500));
+        cluster
+            .network
+            .delay(near, gateway, Duration::from_millis(500));
+        let overtaking = async {
+            sleep(Duration::from_millis(300)).await;
+            cluster.network.delay(near, gateway, Duration::ZERO);
+            assert!(revoke(&cluster, 0, "/", 5).await);
+        };
+        let (request, ()) = join(begin_request(&cluster, 3, "/"), overtaking).await;
+        assert_eq!(is_revoked(&request, 5), Some(true));
+    });
 }
 
 #[test]
@@ -188,9 +183,8 @@ fn an_accepted_loss_of_data_revokes_all_credentials_also_without_a_majority() {
 #[ignore = "slow: run `.ci/run`"]
 fn no_node_admits_a_user_a_minute_after_the_revocation() {
     for seed in 0..seeds(6) {
-        assert_eq!(simulate(seed, None), Ok(()), "seed {seed}");
+        assert_eq!(simulate(seed), Ok(()), "seed {seed}");
     }
-    assert!((0..6).any(|seed| simulate(seed, Some(Mutation::StaleRevocationsTrusted)).is_err()));
 }
 
 /// What the nodes were told about one user. Each revocation reaches further than the one before.
@@ -220,10 +214,9 @@ impl Oracle {
 
 /// Backends revoke at random nodes, while nodes are cut off and messages are late or lost. Each
 /// node holds requests of each user, for short and long times.
-fn simulate(seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
+fn simulate(seed: u64) -> Result<(), String> {
     let story = async move {
         let cluster = &Cluster::start(3, NODES as u8).await;
-        turn_on(mutation);
         let random = RefCell::new(StdRng::seed_from_u64(seed));
         let draw = &|bound: usize| random.borrow_mut().random_range(0..bound);
         let pause = |ms_max: usize| sleep(Duration::from_millis(draw(ms_max) as u64));
@@ -297,7 +290,5 @@ fn simulate(seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
         }
         Ok(())
     };
-    let outcome = with_paused_time(story);
-    turn_on(None);
-    outcome
+    with_paused_time(story)
 }

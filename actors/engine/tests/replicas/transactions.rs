@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep, timeout};
 use troupe_base::account::Account;
 use troupe_base::clock::wall_now;
 use troupe_base::limits::{OUTCOME_KEPT_MS, OUTCOME_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
-use troupe_base::mutation::Mutation;
 use troupe_base::request_context::on_account;
 use troupe_causality::{Context, Expiry, Value};
 use troupe_quorum::message::transaction::{
@@ -30,7 +29,7 @@ const LEASE: TakeKind = TakeKind::Lease { lease_ms: 1000 };
 fn with_one_replica_and_three(story: impl AsyncFnOnce(Cluster) + Copy + Send + 'static) {
     [1, 3]
         .into_iter()
-        .for_each(|replicas| simulate(replicas, None, story));
+        .for_each(|replicas| simulate(replicas, story));
 }
 
 fn value(text: &str) -> Value<'static> {
@@ -255,7 +254,7 @@ fn a_read_proposes_nothing() {
 
 #[test]
 fn a_leader_that_missed_a_refusal_repeats_it_although_the_condition_holds_by_now() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         let [first, second, _] = cluster.leaders()[..] else {
             panic!("three replicas")
         };
@@ -282,7 +281,7 @@ fn a_leader_that_missed_a_refusal_repeats_it_although_the_condition_holds_by_now
 
 #[test]
 fn an_outcome_is_repeated_until_it_is_purged_and_its_request_is_never_evaluated_again() {
-    simulate(1, None, async |cluster| {
+    simulate(1, async |cluster| {
         actix::spawn(keep_purging(cluster.nodes[0].shards.clone()));
         let pass = Duration::from_secs(OUTCOME_PURGE_INTERVAL_S + 1);
         let id = TransactionId {
@@ -416,7 +415,7 @@ fn a_deleting_take_leaves_jobs_alone_unless_it_asks_for_them() {
 #[ignore = "slow: run `.ci/run`"]
 fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
     let sees_half = |replicas| {
-        simulate(replicas, None, async |cluster| {
+        simulate(replicas, async |cluster| {
             cluster.spread(Duration::from_millis(2));
             let leader = cluster.leaders()[0];
             let set = |key, text| operation(key, Some(ItemAction::Set(value(text))));
@@ -466,40 +465,34 @@ fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
 
 #[test]
 fn a_take_finds_the_first_item_although_its_leader_lacks_it() {
-    let first = |mutation| {
-        simulate(3, mutation, async |cluster| {
-            let [leader, second, _] = cluster.leaders()[..] else {
-                panic!("three replicas")
-            };
-            cluster.apply(write_if("b", Condition::Absent, "b")).await;
-            cluster.sever(leader);
-            cluster
-                .write(second, "a", Context::empty(), "a")
-                .await
-                .expect("a quorum is up");
-            cluster.reconnect(leader);
-            let query = TakeQuery {
-                kind: TakeKind::Delete(KeyRange::all()),
-                items_max: 1,
-                will_wait: false,
-            };
-            let taken = cluster
-                .send(leader, &transaction(TransactionBody::Take(query)))
-                .await;
-            taken.expect("a majority is up").remove(0).values
-        })
-    };
-    assert_eq!(first(None), [value("a")]);
-    assert_eq!(
-        first(Some(Mutation::TakeTrustsTheLeadersKeys)),
-        [value("b")]
-    );
+    let first = simulate(3, async |cluster| {
+        let [leader, second, _] = cluster.leaders()[..] else {
+            panic!("three replicas")
+        };
+        cluster.apply(write_if("b", Condition::Absent, "b")).await;
+        cluster.sever(leader);
+        cluster
+            .write(second, "a", Context::empty(), "a")
+            .await
+            .expect("a quorum is up");
+        cluster.reconnect(leader);
+        let query = TakeQuery {
+            kind: TakeKind::Delete(KeyRange::all()),
+            items_max: 1,
+            will_wait: false,
+        };
+        let taken = cluster
+            .send(leader, &transaction(TransactionBody::Take(query)))
+            .await;
+        taken.expect("a majority is up").remove(0).values
+    });
+    assert_eq!(first, [value("a")]);
 }
 
 /// The time is virtual, and only messages take any.
 #[test]
 fn a_transaction_and_a_take_need_two_round_trips_at_a_replica_and_three_at_a_gateway() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         cluster.network.measure_delays();
         cluster.spread(Duration::from_millis(50));
         let [leader, second, third] = cluster.leaders()[..] else {
@@ -554,7 +547,7 @@ fn a_transaction_and_a_take_need_two_round_trips_at_a_replica_and_three_at_a_gat
 
 #[test]
 fn a_leader_sends_one_offer_and_two_merges_for_a_transaction_or_a_take() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         cluster.apply(add("n", 1)).await;
         sleep(Duration::from_millis(1)).await;
         for request in [
@@ -577,7 +570,7 @@ fn a_leader_sends_one_offer_and_two_merges_for_a_transaction_or_a_take() {
 
 #[test]
 fn takes_with_the_largest_limit_share_a_group() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         cluster.spread(Duration::from_millis(50));
         cluster.apply(enqueue("job", 0)).await;
         let query = TakeQuery {
@@ -605,7 +598,7 @@ fn takes_with_the_largest_limit_share_a_group() {
 
 #[test]
 fn a_value_goes_to_each_replica_once() {
-    simulate(3, None, async |cluster| {
+    simulate(3, async |cluster| {
         const BYTES: usize = 200_000;
         cluster.spread(Duration::from_millis(50));
         let [leader, second, third] = cluster.leaders()[..] else {
@@ -650,7 +643,7 @@ fn a_value_goes_to_each_replica_once() {
 
 #[test]
 fn a_take_is_charged_to_its_own_account_although_it_shares_the_read_of_another() {
-    simulate(1, None, async |cluster| {
+    simulate(1, async |cluster| {
         let outcomes = troupe_shard::OutcomeLimits {
             user: Some(1),
             ..Default::default()
@@ -700,7 +693,7 @@ fn each_of_many_workers_gets_its_own_job_although_few_fit_into_a_proposal() {
         proposal_bytes_max: 300,
         ..ShardLimits::default()
     };
-    simulate_with_limits(3, limits, None, async |cluster| {
+    simulate_with_limits(3, limits, async |cluster| {
         join_all((0..60).map(|number| cluster.apply(enqueue(&format!("{number:050}"), 0)))).await;
         let jobs: Vec<_> = join_all((0..70).map(|at| cluster.lease(at)))
             .await

@@ -1,9 +1,7 @@
 use super::world::World;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_test_kit::effort::tried;
 
 const EVENTS: usize = 1500;
-const MUTATION_SEEDS_MAX: u64 = 20_000;
 
 /// The number of seeds in a whole and in a short test run.
 const SEEDS: [u64; 2] = [2_000, 40];
@@ -32,12 +30,4 @@ fn a_node_that_lost_data_never_votes_and_every_node_recovers() {
         disks_lost > tried(500, 5),
         "the runs lose disks: {disks_lost}"
     );
-}
-
-#[test]
-fn the_runs_catch_a_node_that_reports_commits_before_its_check_is_durable() {
-    turn_on(Some(Mutation::CommitsReportedBeforeDurable));
-    let is_caught = (0..MUTATION_SEEDS_MAX).any(|seed| run(seed).is_err());
-    turn_on(None);
-    assert!(is_caught);
 }

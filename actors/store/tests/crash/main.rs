@@ -22,7 +22,6 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use tree::{CrashTree, TreeState};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_store::journal::JournalHeader;
 use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::lmdb::{LmdbTree, OpenError};
@@ -32,9 +31,6 @@ use troupe_test_kit::model::{Model, options};
 
 /// In a whole and in a short test run.
 const IMAGES_DEFAULT: [usize; 2] = [10_000, 300];
-
-/// Each mutation must be detected within this many images.
-const MUTATION_IMAGES_MAX: usize = 3_000;
 
 /// Small enough to wrap around every few groups.
 const HEADER: JournalHeader = JournalHeader {
@@ -293,21 +289,4 @@ fn whatever_a_crash_leaves_every_acknowledged_group_is_there() {
             scope.spawn(move || run_scenarios(thread << 32, images / 2));
         }
     });
-}
-
-#[test]
-fn mutations_of_the_journal_are_detected() {
-    let mutations = [
-        Mutation::ReplayStopsOneRecordEarly,
-        Mutation::AcknowledgedBeforeTheSync,
-        Mutation::JournalReusedBeforeTheCheckpoint,
-        Mutation::ReplayTrustsThePageCache,
-    ];
-    for mutation in mutations.into_iter().take(tried(mutations.len(), 1)) {
-        let found = std::thread::spawn(move || {
-            turn_on(Some(mutation));
-            run_scenarios(7 << 32, MUTATION_IMAGES_MAX);
-        });
-        assert!(found.join().is_err(), "{mutation:?} is not found");
-    }
 }

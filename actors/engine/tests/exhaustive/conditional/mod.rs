@@ -7,13 +7,13 @@
 
 mod cluster;
 
+use crate::selected;
 use cluster::{Bounds, Cluster, Racer, Step, Wish};
 use std::collections::HashSet;
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_shard::Condition;
 use troupe_test_kit::effort::tried;
 
-/// The start and bounds of a search, and the mutations that it must catch.
+/// The start and bounds of a search.
 struct Scenario {
     name: &'static str,
     /// The replicas in each live layout version. The first one is read.
@@ -21,7 +21,6 @@ struct Scenario {
     /// The requests, which begin in this order.
     racers: &'static [Racer],
     bounds: Bounds,
-    mutations: &'static [Mutation],
 }
 
 /// A racer whose leader knows every version, and asks these peers first.
@@ -92,11 +91,6 @@ const SCENARIOS: &[Scenario] = &[
         versions: THREE,
         racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
         bounds: Bounds { steps: 24, ..NONE },
-        mutations: &[
-            Mutation::AcceptedBelowThePromise,
-            Mutation::OpenProposalIgnored,
-            Mutation::AnsweredBeforeTheStore,
-        ],
     },
     Scenario {
         name: "two leaders, and a group without writes that finishes an idle proposal",
@@ -110,7 +104,6 @@ const SCENARIOS: &[Scenario] = &[
             },
         ],
         bounds: Bounds { steps: 17, ..NONE },
-        mutations: &[],
     },
     Scenario {
         name: "another replica finishes the proposal of a leader that is still at work",
@@ -123,7 +116,6 @@ const SCENARIOS: &[Scenario] = &[
             },
         ],
         bounds: Bounds { steps: 26, ..NONE },
-        mutations: &[],
     },
     Scenario {
         name: "a leader whose disk stalls hands its proposal over, beside another leader",
@@ -134,7 +126,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 16,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "a leader whose disk stalls, and a request after that",
@@ -145,14 +136,12 @@ const SCENARIOS: &[Scenario] = &[
             steps: 18,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "a leader that is outbid at its own replica",
         versions: THREE,
         racers: &[at(0, &[2, 1]), at(1, &[0, 2])],
         bounds: Bounds { steps: 24, ..NONE },
-        mutations: &[],
     },
     Scenario {
         name: "two leaders, a lost reply and a crash",
@@ -164,7 +153,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 18,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "a plain write beside a conditional one",
@@ -180,10 +168,6 @@ const SCENARIOS: &[Scenario] = &[
             timeouts: 1,
             ..NONE
         },
-        mutations: &[
-            Mutation::ConditionCheckedAtTheLeaderOnly,
-            Mutation::RefusedWithoutTheRepair,
-        ],
     },
     Scenario {
         name: "a leader whose own replica is late, and its successor",
@@ -194,7 +178,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 22,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "two leaders, and the replica between them loses its disk",
@@ -205,10 +188,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 16,
             ..NONE
         },
-        mutations: &[
-            Mutation::RecoveringReplicaAccepts,
-            Mutation::RegisterNotCopied,
-        ],
     },
     Scenario {
         name: "a replica without the rows learns of the finish, and another one loses its disk",
@@ -226,7 +205,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 15,
             ..NONE
         },
-        mutations: &[Mutation::RegisterCoveredByOneRound],
     },
     Scenario {
         name: "one leader knows a newer layout version than the other",
@@ -239,7 +217,6 @@ const SCENARIOS: &[Scenario] = &[
             },
         ],
         bounds: Bounds { steps: 20, ..NONE },
-        mutations: &[],
     },
     Scenario {
         name: "a sole replica gains a second one",
@@ -255,14 +232,12 @@ const SCENARIOS: &[Scenario] = &[
             timeouts: 1,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "copies of a request at two leaders",
         versions: THREE,
         racers: &[copy_at(0, &[2, 1]), copy_at(1, &[0, 2])],
         bounds: Bounds { steps: 20, ..NONE },
-        mutations: &[Mutation::OutcomeAnsweredWhileOpen],
     },
     Scenario {
         name: "two copies in one group",
@@ -279,7 +254,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 14,
             ..NONE
         },
-        mutations: &[Mutation::IdEvaluatedTwiceInAGroup],
     },
     Scenario {
         name: "copies at two leaders, a lost reply and a crash",
@@ -291,7 +265,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 16,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "copies at two leaders, and purges",
@@ -302,7 +275,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 20,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "a late copy at the replica that lacks the outcome, and purges",
@@ -320,11 +292,6 @@ const SCENARIOS: &[Scenario] = &[
             },
         ],
         bounds: Bounds { purges: 2, ..NONE },
-        mutations: &[
-            Mutation::OutcomeReadAtTheLeaderOnly,
-            Mutation::PurgedIdEvaluatedAnew,
-            Mutation::OnlyTheLeadersPurgeCounts,
-        ],
     },
     Scenario {
         name: "a plain write fulfils the condition between two copies",
@@ -345,7 +312,6 @@ const SCENARIOS: &[Scenario] = &[
             },
         ],
         bounds: Bounds { steps: 24, ..NONE },
-        mutations: &[Mutation::RefusalNotRecorded],
     },
     Scenario {
         name: "two copies, and the replica between their leaders loses its disk",
@@ -368,7 +334,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 22,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "a sole replica gains a second one between two copies",
@@ -386,7 +351,6 @@ const SCENARIOS: &[Scenario] = &[
             purges: 1,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "a read of two items while another leader writes them, and repair moves one",
@@ -408,7 +372,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 27,
             ..NONE
         },
-        mutations: &[Mutation::NewerProposalReadInPart],
     },
     Scenario {
         name: "a read without the replica of a leader that has crashed, and that leader's return",
@@ -431,7 +394,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 20,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "a read of two items after their leader may have crashed",
@@ -449,7 +411,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 18,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "an offer of a leader that lacks an acknowledged write, and whatever it leaves open",
@@ -469,7 +430,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 18,
             ..NONE
         },
-        mutations: &[Mutation::OfferAcceptedOverOtherRows],
     },
     Scenario {
         name: "an offer that one replica accepts and the other one declines",
@@ -489,14 +449,12 @@ const SCENARIOS: &[Scenario] = &[
             steps: 18,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "an offer beside another leader",
         versions: THREE,
         racers: &[SETTLE, offer(&[1]), at(2, &[0])],
         bounds: Bounds { steps: 22, ..NONE },
-        mutations: &[],
     },
     Scenario {
         name: "an offer of a copy whose refusal the leader has missed, and purges",
@@ -517,10 +475,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 16,
             ..NONE
         },
-        mutations: &[
-            Mutation::OfferAcceptedOverAnOutcome,
-            Mutation::OfferAcceptedOverAPurge,
-        ],
     },
     Scenario {
         name: "a leader of five replicas that lacks an acknowledged write",
@@ -531,7 +485,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 12,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "a take beside a plain write",
@@ -552,7 +505,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 14,
             ..NONE
         },
-        mutations: &[Mutation::TakeTrustsTheLeadersKeys],
     },
     Scenario {
         name: "an offer beside a plain write and another leader, a lost reply and a crash",
@@ -572,7 +524,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 15,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "an offer of a leader whose disk stalls, with a value at one replica",
@@ -589,7 +540,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 18,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "an offer beside another leader, and the replica between them loses its disk",
@@ -600,7 +550,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 18,
             ..NONE
         },
-        mutations: &[],
     },
     Scenario {
         name: "an offer beside a leader that knows a newer layout version",
@@ -617,7 +566,6 @@ const SCENARIOS: &[Scenario] = &[
             at(2, &[0, 3, 4]),
         ],
         bounds: Bounds { steps: 18, ..NONE },
-        mutations: &[],
     },
     Scenario {
         name: "an offer and its copy at another leader, with a lost reply",
@@ -635,7 +583,6 @@ const SCENARIOS: &[Scenario] = &[
             steps: 18,
             ..NONE
         },
-        mutations: &[],
     },
 ];
 
@@ -648,8 +595,7 @@ struct SearchResult {
 }
 
 /// Searches breadth first, so that every state is reached by a shortest path.
-fn search(scenario: &Scenario, mutation: Option<Mutation>) -> SearchResult {
-    turn_on(mutation);
+fn search(scenario: &Scenario) -> SearchResult {
     let first = Cluster::new(scenario.versions, scenario.racers);
     let mut seen = HashSet::from([first.fingerprint()]);
     let mut frontier = vec![(first, Vec::<Step>::new())];
@@ -673,7 +619,6 @@ fn search(scenario: &Scenario, mutation: Option<Mutation>) -> SearchResult {
             }
         }
     }
-    turn_on(None);
     SearchResult {
         states: seen.len(),
         won,
@@ -690,7 +635,9 @@ fn scenarios(sample: &[&str]) -> Vec<&'static Scenario> {
             .expect("a scenario")
     };
     tried(
-        SCENARIOS.iter().collect(),
+        selected(SCENARIOS, |scenario| scenario.name)
+            .iter()
+            .collect(),
         sample.iter().map(named).collect(),
     )
 }
@@ -701,7 +648,7 @@ fn no_interleaving_of_racers_makes_two_winners() {
         "a sole replica gains a second one",
         "two copies in one group",
     ]) {
-        let found = search(scenario, None);
+        let found = search(scenario);
         println!(
             "{}: {} states, a racer has won in {}",
             scenario.name, found.states, found.won
@@ -714,26 +661,4 @@ fn no_interleaving_of_racers_makes_two_winners() {
         );
         assert!(found.won > 0, "{}: no racer ever won", scenario.name);
     }
-}
-
-#[test]
-fn every_mutation_of_conditional_writes_is_caught() {
-    let mut missed: Vec<&Mutation> = Vec::new();
-    for scenario in scenarios(&[
-        "two leaders",
-        "a plain write beside a conditional one",
-        "copies of a request at two leaders",
-        "two copies in one group",
-    ]) {
-        for mutation in scenario.mutations {
-            let SearchResult { states, broken, .. } = search(scenario, Some(*mutation));
-            println!(
-                "{}: {mutation:?}: {states} states, {}",
-                scenario.name,
-                broken.as_deref().unwrap_or("nothing")
-            );
-            missed.extend(broken.is_none().then_some(mutation));
-        }
-    }
-    assert!(missed.is_empty(), "these break nothing: {missed:?}");
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 use troupe_base::ids::NodeId;
-use troupe_base::mutation::{Mutation, is_on};
 use troupe_control::decree::{Acceptor, AcceptorRecovery, Decree, DecreeMessage, Proposer};
 
 pub(super) const NODES: usize = 3;
@@ -28,8 +27,6 @@ pub(super) enum Step {
     Apply { at: usize },
     /// A message arrives, for the first time or again.
     Arrive { message: usize },
-    /// An acceptor answers and crashes before its answer is durable. Only a mutation allows this.
-    ArriveUnstored { message: usize },
     /// A node starts again.
     Crash { at: usize },
     /// A node restarts with an older state of its disk, where state 0 is an empty disk. It learns
@@ -175,9 +172,6 @@ impl Cluster {
         }
         for message in 0..self.messages.len() {
             next.push(Step::Arrive { message });
-            if is_on(Mutation::AcceptorAnswersBeforePersist) && self.crashes < bounds.crashes {
-                next.push(Step::ArriveUnstored { message });
-            }
         }
         if self.crashes < bounds.crashes {
             // Only a proposer loses state in a crash.
@@ -210,18 +204,6 @@ impl Cluster {
                 self.ask(at);
             }
             Step::Arrive { message } => self.arrive(&self.messages[message].clone().it),
-            Step::ArriveUnstored { message } => {
-                let Message { from, to, body } = &self.messages[message].clone().it;
-                let answer = self.nodes[*to].it.acceptor.clone().answer(body.clone());
-                self.crash(*to);
-                answer.into_iter().for_each(|body| {
-                    self.send(Message {
-                        from: *to,
-                        to: *from,
-                        body,
-                    });
-                });
-            }
             Step::Crash { at } => self.crash(at),
             Step::Lose { at, state } => self.lose(at, state),
             Step::Recall { at, of } => self.recall(at, of),
@@ -350,12 +332,6 @@ pub(super) fn tell(before: &[Step], way: &[Step]) -> String {
                 format!("node {at} asks node {of} what it may have promised")
             }
             Step::Arrive { message } => cluster.messages[*message].it.tell(),
-            Step::ArriveUnstored { message } => {
-                format!(
-                    "{}, whose answer is not stored before a crash",
-                    cluster.messages[*message].it.tell()
-                )
-            }
         };
         scenario += &format!("  {what}\n");
         cluster.apply(*step);

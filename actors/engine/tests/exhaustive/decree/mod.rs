@@ -9,9 +9,9 @@
 
 mod cluster;
 
+use crate::selected;
 use cluster::{Bounds, Cluster, NODES, Step, tell};
 use std::collections::{HashMap, VecDeque};
-use troupe_base::mutation::{Mutation, turn_on};
 use troupe_control::decree::ProposerPhase;
 use troupe_test_kit::effort::tried;
 
@@ -89,8 +89,7 @@ struct SearchResult {
 }
 
 /// Searches breadth first, so that every state is reached by a shortest path.
-fn search(scenario: &Scenario, mutation: Option<Mutation>) -> SearchResult {
-    turn_on(mutation);
+fn search(scenario: &Scenario) -> SearchResult {
     let way = (scenario.before)();
     let mut first = Cluster::default();
     way.iter().for_each(|step| first.apply(*step));
@@ -121,7 +120,6 @@ fn search(scenario: &Scenario, mutation: Option<Mutation>) -> SearchResult {
             }
         }
     }
-    turn_on(None);
     SearchResult {
         states: ways.len(),
         chosen,
@@ -143,13 +141,12 @@ fn way_to(ways: &HashMap<u64, Option<(u64, Step)>>, state: u64) -> Vec<Step> {
 /// The steps that a short test run leaves out. With one fewer, no decree is chosen.
 const STEPS_LEFT_OUT: usize = 2;
 
-/// The start and bounds of a search, and the mutations that it must catch.
+/// The start and bounds of a search.
 struct Scenario {
     name: &'static str,
     /// The steps before the search begins.
     before: fn() -> Vec<Step>,
     bounds: Bounds,
-    mutations: &'static [Mutation],
 }
 
 const SCENARIOS: &[Scenario] = &[
@@ -162,7 +159,6 @@ const SCENARIOS: &[Scenario] = &[
             losses: 0,
             steps: 11,
         },
-        mutations: &[Mutation::DecreeWithoutMajority],
     },
     Scenario {
         name: "a second one, at either node, when the first has proposed",
@@ -173,10 +169,6 @@ const SCENARIOS: &[Scenario] = &[
             losses: 0,
             steps: 8,
         },
-        mutations: &[
-            Mutation::AcceptorAnswersBeforePersist,
-            Mutation::BallotUsedAgain,
-        ],
     },
     Scenario {
         name: "a second one, at either node, when the first has come through",
@@ -187,7 +179,6 @@ const SCENARIOS: &[Scenario] = &[
             losses: 0,
             steps: 10,
         },
-        mutations: &[Mutation::AcceptedDecreeNotReported],
     },
     Scenario {
         name: "a second one, when the first has come through and any node may lose its disk",
@@ -198,7 +189,6 @@ const SCENARIOS: &[Scenario] = &[
             losses: 1,
             steps: 10,
         },
-        mutations: &[Mutation::RecoveringAcceptorPromises],
     },
     Scenario {
         name: "two at once, when a node has lost its disk and a promise",
@@ -209,13 +199,12 @@ const SCENARIOS: &[Scenario] = &[
             losses: 1,
             steps: 11,
         },
-        mutations: &[Mutation::RecoveryWithoutANewBallot],
     },
 ];
 
 #[test]
 fn no_interleaving_of_two_proposals_makes_two_decrees() {
-    for scenario in SCENARIOS
+    for scenario in selected(SCENARIOS, |scenario| scenario.name)
         .iter()
         .filter(|scenario| tried(true, scenario.bounds.losses == 0))
     {
@@ -227,7 +216,7 @@ fn no_interleaving_of_two_proposals_makes_two_decrees() {
             },
             ..*scenario
         };
-        let found = search(scenario, None);
+        let found = search(scenario);
         println!(
             "{}: {} states, a decree was chosen in {}",
             scenario.name, found.states, found.chosen
@@ -243,29 +232,5 @@ fn no_interleaving_of_two_proposals_makes_two_decrees() {
             "{}: nothing was ever chosen",
             scenario.name
         );
-    }
-}
-
-#[test]
-fn every_mutation_of_a_decree_is_caught() {
-    // The mutations about lost disks take a hundred thousand states to catch.
-    for scenario in SCENARIOS
-        .iter()
-        .filter(|scenario| tried(true, scenario.bounds.losses == 0))
-    {
-        for mutation in scenario.mutations {
-            let found = search(scenario, Some(*mutation));
-            let states = found.states;
-            println!(
-                "{}: {mutation:?}: {states} states, {}",
-                scenario.name,
-                found.broken.as_deref().unwrap_or("nothing")
-            );
-            assert!(
-                found.broken.is_some(),
-                "{}: {mutation:?} breaks nothing",
-                scenario.name
-            );
-        }
     }
 }

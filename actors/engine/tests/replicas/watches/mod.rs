@@ -18,7 +18,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use subscriber::{Scope, Subscriber};
 use tokio::time::{Instant, sleep, timeout};
-use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, Value};
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent};
 use troupe_test_engines::{BUCKET, Cluster, texts};
@@ -80,8 +79,8 @@ struct Run {
     is_ending: Cell<bool>,
 }
 
-fn run(scope: Scope, trouble: Trouble, seed: u64, mutation: Option<Mutation>) -> Observed {
-    simulate(REPLICAS as u8, mutation, async move |cluster| {
+fn run(scope: Scope, trouble: Trouble, seed: u64) -> Observed {
+    simulate(REPLICAS as u8, async move |cluster| {
         let run = Run {
             cluster,
             random: StdRng::seed_from_u64(seed).into(),
@@ -300,7 +299,7 @@ fn keeps_its_promises(scope: Scope, sampled: Trouble) {
         .into_iter()
         .flat_map(|trouble| (0..seeds).map(move |seed| (trouble, seed)))
     {
-        let observed = run(scope, trouble, seed, None);
+        let observed = run(scope, trouble, seed);
         println!("{scope:?}, {trouble:?}, seed {seed}: {observed:?}");
         let broken = observed.broken(scope, trouble);
         failures.extend(
@@ -325,46 +324,8 @@ fn a_subscriber_of_a_list_misses_nothing_and_waits_for_no_sick_node() {
 #[test]
 #[ignore = "long: run `.ci/run simulator`"]
 fn a_seed_gives_the_same_run_of_a_watch() {
-    let observe = || run(Scope::Bucket, Trouble::Several, 0, None);
+    let observe = || run(Scope::Bucket, Trouble::Several, 0);
     assert_eq!(observe(), observe());
-}
-
-#[test]
-fn every_mutation_of_watches_is_caught() {
-    let mut missed = Vec::new();
-    let mutations = [
-        (
-            Mutation::PositionSentBeforeItsItems,
-            Scope::Bucket,
-            Trouble::Nothing,
-            READY,
-        ),
-        (
-            Mutation::ListingNotResumed,
-            Scope::Bucket,
-            Trouble::Nothing,
-            READY,
-        ),
-        (
-            Mutation::ReadyBeforeTheResumedPartitions,
-            Scope::List,
-            Trouble::Nothing,
-            READY,
-        ),
-    ];
-    for (mutation, scope, trouble, promise) in mutations.into_iter().take(tried(mutations.len(), 1))
-    {
-        let is_caught = |seed: &u64| {
-            run(scope, trouble, *seed, Some(mutation))
-                .broken(scope, trouble)
-                .contains(&promise)
-        };
-        match (0..20).find(is_caught) {
-            Some(seed) => println!("{mutation:?} is caught by seed {seed}"),
-            None => missed.push(mutation),
-        }
-    }
-    assert_eq!(missed, []);
 }
 
 /// The link to the only replica that has a write is lost at ever later moments, one of them between
@@ -372,61 +333,58 @@ fn every_mutation_of_watches_is_caught() {
 #[test]
 fn a_write_that_only_a_lost_replica_has_logged_is_delivered_later_without_a_reset() {
     const MOMENTS: u64 = 12;
-    let observe = |mutation| {
-        simulate(REPLICAS as u8, mutation, async |cluster| {
-            let replica = &cluster.nodes[0];
-            let gateway = &cluster.nodes[REPLICAS];
-            let mut feed =
-                gateway
-                    .replicas
-                    .bucket_feed(BUCKET, String::new(), BucketPosition::default());
-            let mut resets = 0;
-            let mut keys = BTreeSet::new();
-            let mut emit = |event: FeedEvent<'_, BucketPosition>| match event {
-                FeedEvent::Reset(..) => resets += 1,
-                FeedEvent::Item(_, sort_key, _) => _ = keys.insert(sort_key.to_owned()),
-                FeedEvent::Prune { .. } | FeedEvent::Ready | FeedEvent::Position(_) => {}
-            };
-            let follow = async {
-                loop {
-                    match feed.next_page(usize::MAX, &mut emit).await {
-                        Ok(true) => feed.changed().await,
-                        Ok(false) | Err(_) => sleep(Duration::from_millis(1)).await,
-                    }
+    let observed = simulate(REPLICAS as u8, async |cluster| {
+        let replica = &cluster.nodes[0];
+        let gateway = &cluster.nodes[REPLICAS];
+        let mut feed =
+            gateway
+                .replicas
+                .bucket_feed(BUCKET, String::new(), BucketPosition::default());
+        let mut resets = 0;
+        let mut keys = BTreeSet::new();
+        let mut emit = |event: FeedEvent<'_, BucketPosition>| match event {
+            FeedEvent::Reset(..) => resets += 1,
+            FeedEvent::Item(_, sort_key, _) => _ = keys.insert(sort_key.to_owned()),
+            FeedEvent::Prune { .. } | FeedEvent::Ready | FeedEvent::Position(_) => {}
+        };
+        let follow = async {
+            loop {
+                match feed.next_page(usize::MAX, &mut emit).await {
+                    Ok(true) => feed.changed().await,
+                    Ok(false) | Err(_) => sleep(Duration::from_millis(1)).await,
                 }
-            };
-            let cut = async {
-                for moment in 0..MOMENTS {
-                    sleep(Duration::from_secs(2)).await;
-                    cluster
-                        .network
-                        .delay(replica.id, gateway.id, Duration::from_millis(20));
-                    cluster
-                        .write_only_at(0, &moment.to_string(), Context::empty(), "v")
-                        .await;
-                    sleep(Duration::from_millis(5 + 10 * moment)).await;
-                    cluster.network.sever(replica.id, gateway.id);
-                    sleep(Duration::from_secs(1)).await;
-                    cluster.network.reconnect(replica.id, gateway.id);
-                }
-                sleep(SETTLING).await;
-            };
-            tokio::select! {
-                biased;
-                () = cut => {}
-                () = follow => {}
             }
-            (resets, keys.len() as u64)
-        })
-    };
-    assert_eq!(observe(None), (1, MOMENTS), "a watch begins with a reset");
-    assert!(observe(Some(Mutation::LogPassedWithoutItsReplica)).0 > 1);
+        };
+        let cut = async {
+            for moment in 0..MOMENTS {
+                sleep(Duration::from_secs(2)).await;
+                cluster
+                    .network
+                    .delay(replica.id, gateway.id, Duration::from_millis(20));
+                cluster
+                    .write_only_at(0, &moment.to_string(), Context::empty(), "v")
+                    .await;
+                sleep(Duration::from_millis(5 + 10 * moment)).await;
+                cluster.network.sever(replica.id, gateway.id);
+                sleep(Duration::from_secs(1)).await;
+                cluster.network.reconnect(replica.id, gateway.id);
+            }
+            sleep(SETTLING).await;
+        };
+        tokio::select! {
+            biased;
+            () = cut => {}
+            () = follow => {}
+        }
+        (resets, keys.len() as u64)
+    });
+    assert_eq!(observed, (1, MOMENTS), "a watch begins with a reset");
 }
 
 /// The listing has read the last partition ahead when a write replaces its item.
 #[test]
 fn a_listing_emits_no_state_that_is_older_than_one_from_the_logs() {
-    simulate(REPLICAS as u8, None, async |cluster| {
+    simulate(REPLICAS as u8, async |cluster| {
         let write = async |partition: &str, text: &str| {
             let context = cluster
                 .item_of(0, partition, "k")

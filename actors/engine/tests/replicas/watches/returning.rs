@@ -11,7 +11,6 @@ use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{SortKey, WriterId};
-use troupe_base::mutation::Mutation;
 use troupe_causality::{SeenMarker, Value};
 use troupe_control::layout::ShardSet;
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPositions, ResetReason};
@@ -29,14 +28,13 @@ const PAGES_MAX: usize = 1000;
 
 fn simulate<T: Send + 'static>(
     replicas: u8,
-    mutation: Option<Mutation>,
     story: impl AsyncFnOnce(Store) -> T + Send + 'static,
 ) -> T {
     let limits = ShardLimits {
         tombstone_delay_ms: DELAY.as_secs() * 1000,
         ..ShardLimits::default()
     };
-    simulate_with_limits(replicas, limits, mutation, async move |cluster| {
+    simulate_with_limits(replicas, limits, async move |cluster| {
         let mut store = Store {
             cluster,
             replicas: replicas.into(),
@@ -239,7 +237,7 @@ impl Device<BucketPosition> {
 
 #[test]
 fn short_connections_finish_a_listing_and_a_long_catch_up_with_one_reset() {
-    simulate(3, None, async |mut store| {
+    simulate(3, async |mut store| {
         let mut of_list = Device::<PartitionPositions>::default();
         let mut of_bucket = Device::<BucketPosition>::default();
         for number in 1..=2 {
@@ -263,7 +261,7 @@ fn short_connections_finish_a_listing_and_a_long_catch_up_with_one_reset() {
 #[test]
 fn a_device_that_prunes_gets_only_what_changed_and_another_one_an_expired_reset() {
     for replicas in [1, 3] {
-        simulate(replicas, None, async |mut store| {
+        simulate(replicas, async |mut store| {
             for key in ITEMS..3 * ITEMS {
                 store.write(key, Some(0)).await;
             }
@@ -297,34 +295,31 @@ fn a_device_that_prunes_gets_only_what_changed_and_another_one_an_expired_reset(
 #[test]
 #[ignore = "long: run `.ci/run simulator`"]
 fn a_pruning_device_gets_past_the_key_of_a_collected_tombstone() {
-    let gets_ready = |mutation| {
-        simulate(3, mutation, async |mut store| {
-            let mut device = Device::<PartitionPositions>::default();
-            device.connect(&store, 0, true, usize::MAX).await;
-            store.write(0, None).await;
-            store.expire().await;
+    let gets_ready = simulate(3, async |mut store| {
+        let mut device = Device::<PartitionPositions>::default();
+        device.connect(&store, 0, true, usize::MAX).await;
+        store.write(0, None).await;
+        store.expire().await;
 
-            let mut feed = list_feed(
-                &store.cluster.nodes[1].replicas,
-                &["pk"],
-                &device.position,
-                true,
-            );
-            for _ in 0..10 {
-                if feed.next_page(usize::MAX, &mut |_| {}).await == Ok(true) {
-                    return true;
-                }
+        let mut feed = list_feed(
+            &store.cluster.nodes[1].replicas,
+            &["pk"],
+            &device.position,
+            true,
+        );
+        for _ in 0..10 {
+            if feed.next_page(usize::MAX, &mut |_| {}).await == Ok(true) {
+                return true;
             }
-            false
-        })
-    };
-    assert!(gets_ready(None));
-    assert!(!gets_ready(Some(Mutation::LastingMarkerExpires)));
+        }
+        false
+    });
+    assert!(gets_ready);
 }
 
 #[test]
 fn a_pruning_device_keeps_no_deleted_value_of_a_key_that_is_written_again_meanwhile() {
-    simulate(1, None, async |mut store| {
+    simulate(1, async |mut store| {
         let mut device = Device::<PartitionPositions>::default();
         device.connect(&store, 0, true, usize::MAX).await;
         store.write(0, None).await;
@@ -347,7 +342,7 @@ fn a_pruning_device_keeps_no_deleted_value_of_a_key_that_is_written_again_meanwh
 #[test]
 fn lost_outranks_expired_at_every_point_of_a_listing_unless_one_replica_of_three_was_restored() {
     for (restored, is_lost) in [(1, false), (2, true)] {
-        simulate(3, None, async move |store| {
+        simulate(3, async move |store| {
             let mut devices = Vec::new();
             // The third event is the first item.
             for (events_max, prunes) in [3, 9, usize::MAX]
@@ -387,7 +382,7 @@ fn lost_outranks_expired_at_every_point_of_a_listing_unless_one_replica_of_three
 /// Regression: a node that got a shard back, without a restart in between, hid that it was lost.
 #[test]
 fn a_node_that_receives_a_shard_again_vouches_only_for_what_its_sources_had() {
-    simulate(1, None, async |store| {
+    simulate(1, async |store| {
         let mut device = Device::<PartitionPositions>::default();
         device.connect(&store, 0, true, usize::MAX).await;
 
@@ -402,51 +397,42 @@ fn a_node_that_receives_a_shard_again_vouches_only_for_what_its_sources_had() {
 }
 
 /// Whether a device that is cut off at random has what the store holds at every `Ready`.
-fn is_whole_at_every_ready(seed: u64, mutation: Option<Mutation>) -> bool {
-    simulate(
-        if seed % 4 == 3 { 1 } else { 3 },
-        mutation,
-        async move |mut store| {
-            let mut random = StdRng::seed_from_u64(seed);
-            let mut device = Device::<PartitionPositions>::default();
-            let prunes = seed.is_multiple_of(2);
-            for step in (1..=30).rev() {
-                for _ in 0..random.random_range(0..5) {
-                    store
-                        .write(
-                            random.random_range(0..2 * ITEMS),
-                            random.random_bool(0.7).then_some(step),
-                        )
-                        .await;
-                }
-                if random.random_bool(0.2) {
-                    store.expire().await;
-                }
-                let node = random.random_range(0..=store.replicas);
-                let events_max = if step == 1 {
-                    usize::MAX
-                } else {
-                    random.random_range(1..12)
-                };
-                if device.connect(&store, node, prunes, events_max).await
-                    && device.copy != store.items
-                {
-                    return false;
-                }
+fn is_whole_at_every_ready(seed: u64) -> bool {
+    simulate(if seed % 4 == 3 { 1 } else { 3 }, async move |mut store| {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut device = Device::<PartitionPositions>::default();
+        let prunes = seed.is_multiple_of(2);
+        for step in (1..=30).rev() {
+            for _ in 0..random.random_range(0..5) {
+                store
+                    .write(
+                        random.random_range(0..2 * ITEMS),
+                        random.random_bool(0.7).then_some(step),
+                    )
+                    .await;
             }
-            !prunes || device.resets == [ResetReason::New]
-        },
-    )
+            if random.random_bool(0.2) {
+                store.expire().await;
+            }
+            let node = random.random_range(0..=store.replicas);
+            let events_max = if step == 1 {
+                usize::MAX
+            } else {
+                random.random_range(1..12)
+            };
+            if device.connect(&store, node, prunes, events_max).await && device.copy != store.items
+            {
+                return false;
+            }
+        }
+        !prunes || device.resets == [ResetReason::New]
+    })
 }
 
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_device_that_is_cut_off_at_random_is_whole_at_every_ready() {
     for seed in 0..troupe_test_kit::effort::seeds(8) {
-        assert!(is_whole_at_every_ready(seed, None), "seed {seed}");
+        assert!(is_whole_at_every_ready(seed), "seed {seed}");
     }
-    assert!((0..8).any(|seed| !is_whole_at_every_ready(
-        seed,
-        Some(Mutation::ContinuedReadCoversItsBeginning)
-    )));
 }

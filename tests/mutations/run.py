@@ -1,0 +1,105 @@
+#!/usr/bin/env python3
+"""Checks that the searches find the deliberate bugs, in a tree to which `bugs.patch` is applied.
+
+    tests/mutations/run.py [BUG...]
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+
+PACKAGES = ["anti-entropy", "base", "control", "engine", "membership", "store", "transport"]
+TARGETS = ["--lib", "--test=crash", "--test=exhaustive", "--test=nodes", "--test=replicas"]
+
+# The simulator gives up after so many seeds. It then misses a bug that one seed in twenty finds
+# only once in 28,000 times, so a change of the engine needs no new seeds.
+SEEDS_MAX = 200
+
+
+def main():
+    table = tomllib.loads((HERE / "searches.toml").read_text())
+    planted = set(re.findall(r"mutation!\((\w+) =>", (HERE / "bugs.patch").read_text()))
+    sought = set(table["simulator"]).union(*(search["bugs"] for search in table["search"]))
+    wanted = set(sys.argv[1:]) or planted | sought
+    if unmatched := wanted - (planted & sought):
+        sys.exit(f"error: not in both bugs.patch and searches.toml: {', '.join(sorted(unmatched))}")
+
+    missed = []
+    for bug, search, is_found in verdicts(build(), table, wanted):
+        print(f"{'found' if is_found else 'MISSED'}: {bug}: {search}", flush=True)
+        if not is_found:
+            missed.append(bug)
+    if missed:
+        sys.exit(f"error: a search has missed {', '.join(missed)}")
+
+
+def build():
+    """Returns the path of each test program, by the name of its target."""
+    command = ["cargo", "test", "--profile=checked", "--no-run", "--message-format=json-render-diagnostics"]
+    packages = [f"--package=troupe-{package}" for package in PACKAGES]
+    output = subprocess.check_output(command + packages + TARGETS, cwd=ROOT)
+    messages = map(json.loads, output.splitlines())
+    return {message["target"]["name"]: message["executable"] for message in messages if message.get("executable")}
+
+
+def verdicts(programs, table, wanted):
+    """Yields each wanted bug with a search for it, and whether that search finds it."""
+    for search in table["search"]:
+        bugs = [bug for bug in search["bugs"] if bug in wanted]
+        test = (programs[search["program"]], search["test"], search.get("environment", {}))
+        if bugs:
+            require_pass(*test)
+        for bug in bugs:
+            failure = failure_of(*test, bug)
+            yield bug, search["test"], failure is not None and search.get("promise", "") in failure
+
+    for bug, options in table["simulator"].items():
+        if bug in wanted:
+            run = first_broken_run(programs["nodes"], options, bug)
+            yield bug, run or options, run is not None
+
+
+def first_broken_run(simulator, options, bug):
+    """Returns the options of the first run in which the bug breaks a promise, and that promise."""
+    for seed in range(SEEDS_MAX):
+        run = f"{options} --seed {seed}"
+        test = (simulator, "replay", {"TROUPE_SIM_REPLAY": f"{run} --search 1"})
+        if failure := failure_of(*test, bug):
+            require_pass(*test)
+            if promise := re.search(r"broken: Some\(\((\w+)", failure):
+                return f"{run}: {promise[1]}"
+    return None
+
+
+def require_pass(program, test, environment):
+    if failure := failure_of(program, test, environment, bug=""):
+        sys.exit(f"{failure}error: {test} fails without a bug, with {environment}")
+
+
+def failure_of(program, test, environment, bug):
+    """Runs one test. Returns its output if it fails, and None if it passes."""
+    output = subprocess.run(
+        [program, "--exact", "--include-ignored", test],
+        env=os.environ | environment | {"TROUPE_TEST_WHOLE": "1", "TROUPE_MUTATION": bug},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    ).stdout
+
+    # The exit code would take a renamed test for a pass, and a killed program for a find.
+    if "test result: ok. 1 passed" in output:
+        return None
+    if "test result: FAILED. 0 passed; 1 failed" in output:
+        return output
+    sys.exit(f"{output}error: {test} does not exist, or did not run to its end")
+
+
+if __name__ == "__main__":
+    main()
