@@ -19,7 +19,7 @@ use troupe_base::blocking::BlockingError;
 use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::KeyError;
 use troupe_base::limits::{OUTCOME_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
-use troupe_base::process::cluster_now;
+use troupe_base::process::{MachinePaused, cluster_now};
 use troupe_base::request_context::current_correlation_id;
 use troupe_causality::{MarkerError, TokenError};
 use troupe_quorum::ReadError;
@@ -278,8 +278,8 @@ pub enum ApiError {
     /// See [`troupe_replication::Replicas::was_cut_off`].
     #[error("this node was cut off from the others during the batch, which may have been stored")]
     BatchCutOff,
-    #[error("this node was paused, and may have served the call by an old time: send it again")]
-    Paused,
+    #[error(transparent)]
+    Paused(#[from] MachinePaused),
 }
 
 impl ApiError {
@@ -363,7 +363,7 @@ impl ApiError {
             | E::TransactionUnknown(_)
             | E::PartlyWritten
             | E::BatchCutOff
-            | E::Paused
+            | E::Paused(_)
             | E::PartlyDeleted => UNAVAILABLE,
         }
     }

@@ -29,7 +29,7 @@ use std::rc::Rc;
 use tokio::task::JoinSet;
 use troupe_base::account::processor::time_sliced;
 use troupe_base::clock::monotonic_now;
-use troupe_base::process::pauses;
+use troupe_base::process::PauseGuard;
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 
 const JSON_LINES: &str = "application/x-ndjson";
@@ -96,7 +96,7 @@ impl Gateway {
         requester: Requester,
     ) -> Option<Vec<u8>> {
         let started = monotonic_now();
-        let pauses_before = pauses();
+        let pause_guard = PauseGuard::begin();
         let _in_flight = self.log.metrics.begin();
         let head = RequestHead {
             method: entry.method,
@@ -110,7 +110,7 @@ impl Gateway {
             .begin_entry(&head, &entry.body, requester, &mut trail)
             .await;
         slow_down(&begun).await;
-        let response = match self.finish(begun, &trail, pauses_before).await {
+        let response = match self.finish(begun, &trail, pause_guard).await {
             Ok(response) => response,
             // An entry gets no share of the budget for responses.
             Err(ApiError::AnswersBusy) => return Some(alone_line(index)),

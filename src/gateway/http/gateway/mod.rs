@@ -63,7 +63,7 @@ use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
 use troupe_base::limits::{CLOCK_OFF_MS, CONDITIONAL_ITEMS_MAX, SORT_KEY_BYTES_MAX};
-use troupe_base::process::{cluster_now, cluster_time, pauses};
+use troupe_base::process::{PauseGuard, cluster_now, cluster_time};
 use troupe_base::request_context::set_current_account;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 
@@ -144,7 +144,7 @@ impl Gateway {
     /// Serves one request. Never fails: every error is an answer.
     pub(crate) async fn serve(self: &Rc<Self>, request: &mut ServiceRequest) -> HttpResponse {
         let started = monotonic_now();
-        let pauses_before = pauses();
+        let pause_guard = PauseGuard::begin();
         let _in_flight = self.log.metrics.begin();
         let mut trail = Trail::default();
 
@@ -171,7 +171,7 @@ impl Gateway {
             }
         }
 
-        let outcome = self.finish(begun, &trail, pauses_before).await;
+        let outcome = self.finish(begun, &trail, pause_guard).await;
         let requester = trail.requester.as_ref();
         let mut response = outcome.unwrap_or_else(|error| {
             self.refuse(&RequestHead::of(request.request()), requester, &error)
@@ -352,7 +352,7 @@ impl Gateway {
         &self,
         begun: Result<Outcome, ApiError>,
         trail: &Trail,
-        pauses_before: u64,
+        pause_guard: PauseGuard,
     ) -> Result<HttpResponse, ApiError> {
         let later = match begun? {
             Outcome::Now(response) => return Ok(response),
@@ -371,12 +371,10 @@ impl Gateway {
         };
         self.service.control.until_awake().await;
 
-        // What the call has dated would end early, or revoke too little.
-        let was_paused = !trail.is_poll && pauses() != pauses_before;
-        match &trail.grant {
-            _ if was_paused && answer.is_ok() => Err(ApiError::Paused),
-            Some(grant) => grant.release(&self.service.control, answer),
-            None => answer,
+        match (pause_guard.check(&answer), &trail.grant) {
+            (Err(paused), _) if !trail.is_poll => Err(paused.into()),
+            (_, Some(grant)) => grant.release(&self.service.control, answer),
+            (_, None) => answer,
         }
     }
 
