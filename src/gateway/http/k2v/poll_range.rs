@@ -1,7 +1,7 @@
 //! PollRange: the items of a range that changed since a seen marker, as soon as there are any.
 //!
 //! The poll subscribes, asks the replicas for their serial numbers, and then reads. A commit after
-//! the subscription wakes the poll, and a commit before a position is in the snapshots taken
+//! the subscription wakes the poll, and a commit up to such a number is in the snapshots taken
 //! afterwards. So the marker never covers a change that the client did not receive.
 //!
 //! A marker expires when tombstones anywhere in its shard are collected, and a 304 cannot replace
