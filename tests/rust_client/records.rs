@@ -2,6 +2,8 @@
 
 use crate::program::Program;
 use std::fs;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
+use std::process::Command;
 use troupe_harness::{Home, Ran};
 
 fn at_home(what: &str) -> (Program, Home) {
@@ -119,4 +121,103 @@ fn an_item_that_is_no_record_ends_the_export_until_it_is_corrected() {
     program.ok(r#"set p b {"m":2}"#);
     check(&program.run(export), 0, &["resuming", "1 item will expire"]);
     assert_eq!(fs::read_to_string(&file).unwrap(), "id,n,m\na,1,\nb,,2\n");
+}
+
+#[test]
+fn an_export_keeps_the_mode_of_its_file_and_the_links_to_it() {
+    let (program, home) = at_home("mode");
+    let path = |name: &str| home.path().join(name);
+    let mode = |name| fs::metadata(path(name)).unwrap().permissions().mode() & 0o777;
+    fs::create_dir(path("links")).unwrap();
+    symlink("../out", path("links/out")).unwrap();
+    program.ok("set p a {}");
+    program.ok("export p --file links/out");
+
+    for (export, kept) in [("export p --format json", 0o440), ("export p", 0o660)] {
+        fs::set_permissions(path("out"), fs::Permissions::from_mode(kept)).unwrap();
+        program.ok(&format!("{export} --file links/out"));
+        assert_eq!(fs::read(path("out")).unwrap(), program.ok(export).out);
+        assert_eq!(mode("out"), kept);
+    }
+
+    program.ok("set p b 5");
+    let ran = program.run("export p --format json --file links/out");
+    check(&ran, 1, &["not a JSON object"]);
+    assert_eq!(mode("out.partial"), 0o600);
+}
+
+#[test]
+fn an_export_replaces_only_regular_files() {
+    let (program, home) = at_home("fifo");
+    let fifo = home.path().join("fifo");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&fifo)
+            .status()
+            .unwrap()
+            .success()
+    );
+    symlink("fifo", home.path().join("link")).unwrap();
+    symlink("loop", home.path().join("loop")).unwrap();
+
+    for name in ["fifo", "link", "."] {
+        let ran = program.run(&format!("export --file {name}"));
+        check(&ran, 2, &["not a regular file"]);
+    }
+    check(&program.run("export --file loop"), 1, &["write loop"]);
+    assert!(fs::metadata(fifo).unwrap().file_type().is_fifo());
+    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 3);
+}
+
+#[test]
+fn a_dry_run_refuses_the_same_sizes_as_the_server() {
+    let (program, home) = at_home("sizes");
+    let largest = "x".repeat(1024 * 1024 - r#"{"id":"a","n":""}"#.len());
+    let long_key = "k".repeat(1025);
+    home.write("in", &format!("id,n\na,{largest}\nb,{largest}x\nc,\n"));
+    home.write("key", &format!("id\n{long_key}\n"));
+    let import = |options| program.run(&format!("import --pk p --sk-field id {options}"));
+
+    for (options, phrases) in [
+        ("key -n", ["0 would be written", "line 2"]),
+        ("in -n", ["1 would be written", "line 3 has a value of"]),
+        ("in -n --skip-errors", ["2 would be", "not imported: 3"]),
+        ("in --skip-errors", ["2 written", "not imported: 3"]),
+    ] {
+        check(&import(options), 1, &phrases);
+    }
+}
+
+#[test]
+fn a_fault_is_skipped_only_if_the_start_of_the_next_record_is_certain() {
+    let (program, home) = at_home("unclosed");
+    let import = |content: &str| {
+        home.write("in", content);
+        program.run("import in --pk p --sk-field id --skip-errors")
+    };
+
+    for (content, cause) in [
+        ("id,n\n1,\"open\n2,b\n3,c\n", "swallows the lines after it"),
+        ("{\n\"id\":1,\n\"k\":[\n{\"id\":7}\n]\n}", "jq -c"),
+        ("{\"id\":1,\"k\":\n\n{\"id\":7}\n}", "jq -c"),
+        ("[{\"id\" 1},\n{\"id\":7}]", "not a JSON object"),
+    ] {
+        check(&import(content), 1, &[cause, "0 written", "The rest of"]);
+    }
+
+    let cut_off = "{\"id\":1\n{\"id\":2,\n{\"id\":\"3\n{\"id\":4}\n";
+    check(&import(cut_off), 1, &["1 written", "not imported: 1, 2, 3"]);
+}
+
+/// `serde_json::Value` would parse the string under this name as a further document.
+#[test]
+fn the_private_field_name_of_the_json_library_is_ordinary_data() {
+    let (program, home) = at_home("raw-value");
+    let field = r#""$serde_json::private::RawValue":"[1]""#;
+    let record = format!(r#"{{{field},"id":1,"nested":{{{field}}}}}"#);
+    for content in [&record, &format!("[{record}]")] {
+        home.write("in", content);
+        program.ok("import in --pk p --sk-field id");
+        assert_eq!(program.ok("export p --format jsonl").text().trim(), record);
+    }
 }

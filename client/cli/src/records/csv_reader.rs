@@ -90,7 +90,8 @@ impl CsvReader {
             Ok(is_row.then_some(place))
         } else if self.row.as_slice().iter().any(is_line_end) {
             // Skipping it would skip the rows that it has swallowed.
-            Err(ReadError::Broken(place, STRAY_QUOTE.into()))
+            let why = format!("{STRAY_QUOTE}, and so swallows the lines after it");
+            Err(ReadError::Broken(place, why))
         } else {
             Err(ReadError::Invalid(place, STRAY_QUOTE.into()))
         }

@@ -6,6 +6,7 @@
 mod csv_reader;
 mod input;
 mod json_reader;
+mod jsonl_reader;
 mod reader;
 mod record;
 mod writer;

@@ -1,13 +1,14 @@
 //! Reads records of any form, one at a time.
 
 use super::csv_reader::CsvReader;
-use super::input::{Input, Lines, Place, ReadError};
+use super::input::{Input, Place, ReadError};
 use super::json_reader::ArrayReader;
+use super::jsonl_reader::JsonlReader;
 use super::record::{Record, RecordFormat};
 
 pub(crate) enum RecordReader {
     Csv(Box<CsvReader>),
-    Lines(Lines),
+    Lines(JsonlReader),
     Array(ArrayReader),
 }
 
@@ -25,7 +26,7 @@ impl RecordReader {
         };
         Ok(match format.unwrap_or(apparent) {
             RecordFormat::Csv => Self::Csv(Box::new(CsvReader::open(input, key_fields)?)),
-            RecordFormat::Jsonl => Self::Lines(Lines::new(input)),
+            RecordFormat::Jsonl => Self::Lines(JsonlReader::new(input)),
             RecordFormat::Json => Self::Array(ArrayReader::open(input)?),
         })
     }
@@ -34,7 +35,7 @@ impl RecordReader {
     pub(crate) fn read(&mut self) -> Result<Option<(Place, Record)>, ReadError> {
         match self {
             Self::Csv(rows) => rows.read(),
-            Self::Lines(lines) => lines.read(Record::parse),
+            Self::Lines(lines) => lines.read(),
             Self::Array(elements) => elements.read(),
         }
     }

@@ -72,7 +72,10 @@ fn a_stray_quote_is_not_dropped_and_swallows_no_rows() {
     assert_eq!(read("id\n\"Big\" Al\n2"), [fault, r#"3 {"id":"2"}"#]);
     assert_eq!(read("id\n\"cut"), [fault]);
     for file in ["id,a\n1,\"x\n2,y\n", "id,a\n1,\"x\n2,\"y\"\n3,z\n"] {
-        assert_eq!(read(file), [format!("end: {fault}")]);
+        assert_eq!(
+            read(file),
+            [format!("end: {fault}, and so swallows the lines after it")]
+        );
     }
 }
 

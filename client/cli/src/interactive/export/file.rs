@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::conversion::Conversion;
+use super::target;
 use crate::failure::Failure;
 use crate::output::{Line, count};
 use crate::terminal::Terminal;
@@ -60,6 +61,7 @@ impl ExportFile {
         subject: ExportSource,
         is_restart: bool,
     ) -> Result<Self, Failure> {
+        let path = target::resolve(path)?;
         let partial = path.with_added_extension("partial");
         let run_path = partial.with_added_extension("run");
         let doing = |path: &Path| Failure::io(format!("write {}", path.display()));
@@ -82,11 +84,7 @@ impl ExportFile {
 
         // An interrupted export may have left half a line, which is cut off.
         let open = || -> io::Result<_> {
-            let file = OpenOptions::new()
-                .create(true)
-                .read(true)
-                .append(true)
-                .open(&partial)?;
+            let file = target::open_partial(&partial, &path)?;
             let kept = complete_lines(&mut BufReader::new(&file))?;
             file.set_len(kept.bytes)?;
             Ok((BufWriter::new(file), kept))
@@ -94,7 +92,7 @@ impl ExportFile {
         let (lines, kept) = open().map_err(doing(&partial))?;
 
         Ok(Self {
-            path: path.to_owned(),
+            path,
             partial,
             run_path,
             run,
@@ -155,7 +153,7 @@ impl ExportFile {
         }
 
         let rename = || -> io::Result<()> {
-            fs::rename(&finished, &self.path)?;
+            target::replace(&finished, &self.path)?;
             sync_directory_of(&self.path)?;
             remove(&self.partial)?;
             remove(&self.run_path)
@@ -173,7 +171,8 @@ impl ExportFile {
         let reading = || Failure::io(format!("read {}", self.partial.display()));
         let writing = || Failure::io(format!("write {}", path.display()));
         let lines = BufReader::new(File::open(&self.partial).map_err(reading())?);
-        let mut out = BufWriter::new(File::create(path).map_err(writing())?);
+        remove(path).map_err(writing())?;
+        let mut out = BufWriter::new(target::open_partial(path, &self.path).map_err(writing())?);
 
         for line in serde_json::Deserializer::from_reader(lines).into_iter::<Line>() {
             let line = line.map_err(|error| reading()(error.into()))?;

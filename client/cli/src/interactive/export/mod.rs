@@ -2,6 +2,7 @@
 
 mod conversion;
 mod file;
+mod target;
 
 use self::conversion::{Conversion, RecordOptions};
 use self::file::{ExportFile, ExportSource};
@@ -29,6 +30,8 @@ use std::path::{Path, PathBuf};
 /// again. With another bucket, server or selection it is refused, so that no file mixes two
 /// exports. Items that were exported before the interruption are not read again: --restart starts
 /// over.
+///
+/// An existing NAME must be a regular file, or a symbolic link to one. It keeps its mode.
 #[derive(Debug, Args)]
 pub(crate) struct Export {
     /// Only these partitions

@@ -13,7 +13,7 @@ use crate::session::Session;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use indicatif::ProgressBar;
-use k2v_client::{BatchInsert, BatchRead, Bucket, Item, Value};
+use k2v_client::{BatchInsert, BatchRead, Bucket, Item, ItemLimits, Value};
 use k2v_copy::{Change, OnRefusal, Refusal, ValueSet, WriteFailure, Writer, read_all};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -48,7 +48,8 @@ pub(crate) struct Import {
     /// Continue after invalid lines and after items that the server refuses
     #[arg(long)]
     skip_errors: bool,
-    /// Only report what would be written
+    /// Only report what would be written. It checks the sizes of keys and values, but not the
+    /// permission to write, quotas or the limits on concurrent values
     #[arg(short = 'n', long)]
     dry_run: bool,
     #[command(flatten)]
@@ -65,6 +66,10 @@ const SKIP: &str = "`import --skip-errors` skips such lines and continues.";
 const REPEATED: &str = "Choose fields that differ in each record. Or add --skip-errors to keep the first \
     record of each key, or --existing merge to keep all as concurrent values.";
 
+/// The hint for a fault that hides where the next record begins.
+const REST_UNREAD: &str = "The rest of the input is not imported, even with --skip-errors. \
+    Correct it and run the import again.";
+
 /// An import in progress.
 struct Run<'a> {
     import: &'a Import,
@@ -72,6 +77,8 @@ struct Run<'a> {
     bucket: Bucket,
     bar: ProgressBar,
     writer: Writer,
+    /// Only in a dry run, and if the server states them.
+    limits: Option<ItemLimits>,
     /// `None` if keys may repeat.
     seen: Option<SeenKeys>,
     group: Group,
@@ -109,6 +116,11 @@ impl Import {
         } else {
             OnRefusal::Stop
         };
+        let limits = if self.dry_run {
+            bucket.client().item_limits().await?
+        } else {
+            None
+        };
 
         let mut run = Run {
             import: &self,
@@ -116,6 +128,7 @@ impl Import {
             session,
             writer: Writer::new(bucket.clone(), on_refusal),
             bucket,
+            limits,
             seen: needs_distinct_keys.then(SeenKeys::new),
             group: Group::default(),
             tally: Tally::default(),
@@ -169,7 +182,7 @@ impl Run<'_> {
                 }
                 Err(error) => {
                     self.apply().await?;
-                    return Err(self.import.unreadable(error));
+                    return Err(self.import.unreadable(error).with_hint(REST_UNREAD));
                 }
             }
         }
@@ -241,13 +254,33 @@ impl Run<'_> {
             ) {
                 Plan::Unchanged => self.tally.unchanged += 1,
                 Plan::Kept => self.tally.kept += 1,
-                Plan::Write(_) if self.import.dry_run => self.tally.written += 1,
+                Plan::Write(writes) if self.import.dry_run => self.foresee(number, &writes)?,
                 Plan::Write(writes) => self.writer.push(Change { number, writes }).await?,
             }
         }
 
         self.writer.flush().await?;
         self.skip_refused()
+    }
+
+    /// Counts a line of a dry run as written, unless a value is too large for the server.
+    fn foresee(&mut self, number: u64, writes: &[BatchInsert]) -> Result<(), Failure> {
+        let max = self
+            .limits
+            .map_or(usize::MAX, |limits| limits.value_bytes_max);
+        let values = writes.iter().filter_map(|write| write.value.data());
+        let Some(bytes) = values.map(Bytes::len).find(|bytes| *bytes > max) else {
+            self.tally.written += 1;
+            return Ok(());
+        };
+
+        let message = format!(
+            "line {number} has a value of {bytes} bytes, but the server's `value_bytes_max` is {max}"
+        );
+        if self.import.skip_errors {
+            return self.skip(number, &message);
+        }
+        Err(Failure::other(message).with_hint(SKIP))
     }
 
     fn skip_refused(&mut self) -> Result<(), Failure> {

@@ -1,0 +1,52 @@
+//! Reads JSON lines. A line within pretty-printed JSON can look like a record, and is none.
+
+use super::input::{Input, Lines, Place, ReadError};
+use super::record::Record;
+use serde::de::IgnoredAny;
+
+const UNCLOSED: &str =
+    "ends within its JSON: each object must be on one line, as `jq -c .` writes it";
+
+pub(crate) struct JsonlReader {
+    lines: Lines,
+    /// The previous line, if it ended within its JSON.
+    unclosed: Option<Vec<u8>>,
+}
+
+impl JsonlReader {
+    pub(super) fn new(input: Input) -> Self {
+        Self {
+            lines: Lines::new(input),
+            unclosed: None,
+        }
+    }
+
+    pub(super) fn read(&mut self) -> Result<Option<(Place, Record)>, ReadError> {
+        let Some((place, text)) = self.lines.read(|text| Ok(text.to_vec()))? else {
+            return Ok(None);
+        };
+        if let Some(previous) = self.unclosed.take()
+            && may_continue(previous, &text)
+        {
+            let why = "may continue the JSON of the line before it";
+            return Err(ReadError::Broken(place, why.into()));
+        }
+
+        let record = Record::parse(&text);
+        if record.is_err() && is_unclosed(&text) {
+            self.unclosed = Some(text);
+            return Err(ReadError::Invalid(place, UNCLOSED.into()));
+        }
+        place.locate(record).map(Some)
+    }
+}
+
+/// An unclosed line was merely cut off if the next one begins an object where none can be nested.
+fn may_continue(mut unclosed: Vec<u8>, next: &[u8]) -> bool {
+    unclosed.push(b'{');
+    !next.trim_ascii_start().starts_with(b"{") || is_unclosed(&unclosed)
+}
+
+fn is_unclosed(json: &[u8]) -> bool {
+    serde_json::from_slice::<IgnoredAny>(json).is_err_and(|error| error.is_eof())
+}
