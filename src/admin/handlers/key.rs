@@ -17,7 +17,7 @@ use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::{BucketId, PartitionKey};
-use troupe_base::process::{cluster_time, pauses};
+use troupe_base::process::{PauseGuard, cluster_time};
 use troupe_control::{
     AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Permissions,
     Revocation, SecretKey,
@@ -248,7 +248,7 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
 
     let snapshot = admin.control.snapshot();
     let key = existing(&snapshot, &asked.access_key_id)?.id;
-    let pauses_before = pauses();
+    let pause_guard = PauseGuard::begin();
     let up_to = cluster_time().for_revocations()?;
     let revocation = Revocation::new(
         key,
@@ -262,10 +262,9 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
     call.audit.note(audit::APPLIED, true);
 
     // A date from before a pause spares the credentials that were issued during it.
-    if pauses() != pauses_before {
-        return Err(TimeUnknown.into());
-    }
-    json(&())
+    let answer = json(&());
+    pause_guard.check(&answer).map_err(|_| TimeUnknown)?;
+    answer
 }
 
 fn names_creation(permissions: Option<KeyPerm>) -> bool {
