@@ -5,7 +5,10 @@ use super::json::{push_number, push_string};
 use super::k2v::accept::NotAcceptable;
 use super::k2v::item_version::ItemVersion;
 use super::k2v::listing::ListingError;
-use super::limits::{REQUEST_ID_DIGITS, WATCH_ID_BYTES_MAX, WATCH_ID_PARTS_MAX};
+use super::limits::{
+    ERROR_MESSAGE_BYTES_MAX, ERROR_PATH_BYTES_MAX, REQUEST_ID_DIGITS, WATCH_ID_BYTES_MAX,
+    WATCH_ID_PARTS_MAX,
+};
 use super::query::{PercentError, QueryError};
 use super::route::RouteError;
 use super::sigv4::{Mismatch, SigV4Error};
@@ -15,6 +18,7 @@ use crate::rate::RateExceeded;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
+use std::borrow::Cow;
 use troupe_base::blocking::BlockingError;
 use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::KeyError;
@@ -423,11 +427,14 @@ impl ApiError {
         body.extend_from_slice(br#"{"code":"#);
         push_string(&mut body, code);
         body.extend_from_slice(br#","message":"#);
-        push_string(&mut body, &self.to_string());
+        push_string(
+            &mut body,
+            &abridged(&self.to_string(), ERROR_MESSAGE_BYTES_MAX),
+        );
         body.extend_from_slice(br#","region":"#);
         push_string(&mut body, region);
         body.extend_from_slice(br#","path":"#);
-        push_string(&mut body, raw_path);
+        push_string(&mut body, &abridged(raw_path, ERROR_PATH_BYTES_MAX));
         if let Some(id) = current_correlation_id() {
             body.extend_from_slice(br#","requestId":"#);
             push_string(&mut body, &id.to_string());
@@ -469,6 +476,16 @@ impl From<TimeUnknown> for ApiError {
     fn from(unknown: TimeUnknown) -> ApiError {
         ApiError::Read(unknown.into())
     }
+}
+
+/// Keeps both ends, because the end of a message has the rule or the position.
+fn abridged(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    if text.len() <= bytes_max {
+        return Cow::Borrowed(text);
+    }
+    let start = &text[..text.floor_char_boundary(bytes_max / 2)];
+    let end = &text[text.ceil_char_boundary(text.len() - bytes_max / 2)..];
+    Cow::Owned(format!("{start}…{end}"))
 }
 
 fn read_status(error: &ReadError) -> (StatusCode, &'static str) {

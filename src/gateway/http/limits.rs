@@ -11,6 +11,13 @@ pub(crate) const UNUSED_BODY_BYTES_MAX: usize = 64 << 10;
 /// Characters of the explanation that is kept for a refused request. The rest is cut off.
 pub(super) const REFUSAL_DETAIL_CHARS: usize = 240;
 
+/// Bytes of an error's message. It may quote any part of a body, and no budget counts an error's
+/// response. The middle of a longer one is left out.
+pub(super) const ERROR_MESSAGE_BYTES_MAX: usize = 2 << 10;
+
+/// The same for the path in an error. That of any valid partition key fits.
+pub(super) const ERROR_PATH_BYTES_MAX: usize = 4 << 10;
+
 /// Characters of a key id in the log and the metrics of 403s: enough for `troupe key info`, too few
 /// to sign with.
 pub(crate) const DENIAL_KEY_CHARS: usize = 10;
@@ -83,6 +90,10 @@ pub(crate) const PIPELINE_BODY_BYTES_MAX: usize = 128 << 10;
 /// and for the largest answer that needs no share, in base64. Without room, all entries are answered
 /// with `alone`.
 pub(crate) const PIPELINE_ENTRY_BYTES: usize = 32 << 10;
+
+/// Bytes for an entry's field names and `traceparent`. Like the head of a request, they count
+/// towards no rate. Further bytes do.
+pub(crate) const PIPELINE_ENTRY_FRAME_BYTES: usize = 128;
 
 /// Random hex digits of a request id. With 96 bits, ids of the same millisecond do not collide.
 /// Outside it: 400.

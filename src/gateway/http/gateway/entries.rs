@@ -15,9 +15,10 @@ use crate::http::error::ApiError;
 use crate::http::grant::{Grant, Requester};
 use crate::http::k2v::pipeline::{PipelineEntry, alone_line, answer_line};
 use crate::http::k2v::{self, Admitted, Outcome, unbuffered_ok};
-use crate::http::limits::{PIPELINE_ENTRIES_MAX, PIPELINE_ENTRY_BYTES};
+use crate::http::limits::{PIPELINE_ENTRIES_MAX, PIPELINE_ENTRY_BYTES, PIPELINE_ENTRY_FRAME_BYTES};
 use crate::http::sigv4::RequestHead;
 use crate::http::throttle;
+use crate::rate::{RateExceeded, Usage};
 use actix_web::HttpResponse;
 use actix_web::body::{MessageBody, to_bytes};
 use actix_web::http::header::HeaderMap;
@@ -35,6 +36,23 @@ use troupe_base::request_context::{RequestContext, RequestOrigin};
 const JSON_LINES: &str = "application/x-ndjson";
 
 impl Gateway {
+    /// Charges the rates for the bytes that belong to no entry: padding, or all of a refused body.
+    pub(super) fn charge_excess(
+        &self,
+        body: &[u8],
+        entries: &[PipelineEntry],
+        grant: &Grant,
+    ) -> Result<(), RateExceeded> {
+        let bytes_of = |entry: &PipelineEntry| {
+            PIPELINE_ENTRY_FRAME_BYTES + entry.url_bytes() + entry.body.len()
+        };
+        let excess = body
+            .len()
+            .saturating_sub(entries.iter().map(bytes_of).sum());
+        self.rates
+            .admit(&grant.allowance(), Usage::Body(excess as u64))
+    }
+
     /// Starts all entries, and returns the stream of their lines once the first is done. It cannot
     /// fail, because clients rely on it that a refused pipeline has run no entry.
     pub(super) async fn serve_entries(
@@ -166,8 +184,7 @@ impl Gateway {
     }
 }
 
-/// An upper bound of the memory for an entry and its line. An error repeats the path.
+/// An upper bound of the memory for an entry and its line.
 fn bytes_held(entry: &PipelineEntry) -> usize {
-    let head = entry.raw_path.len() + entry.raw_query.len();
-    PIPELINE_ENTRY_BYTES + 2 * head + bytes_when_parsed(entry.call, &entry.body)
+    PIPELINE_ENTRY_BYTES + entry.url_bytes() + bytes_when_parsed(entry.call, &entry.body)
 }

@@ -285,6 +285,7 @@ impl Gateway {
                 true => parse_pipeline(&body, &routed.target.bucket),
                 false => Err(ApiError::UnsignedPipeline),
             };
+            self.charge_excess(&body, entries.as_deref().unwrap_or_default(), &grant)?;
             let entries = entries
                 .map_err(|error| throttle::refused(&self.rates, requester, &control, error))?;
             drop(control);

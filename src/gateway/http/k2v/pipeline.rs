@@ -41,6 +41,12 @@ pub struct PipelineEntry {
     pub(crate) traceparent: Option<String>,
 }
 
+impl PipelineEntry {
+    pub(crate) fn url_bytes(&self) -> usize {
+        self.raw_path.len() + self.raw_query.len()
+    }
+}
+
 /// Reads the entries of a pipeline to `bucket`: at least one, and each a ReadItem or a Transact.
 pub fn parse_pipeline(body: &Bytes, bucket: &str) -> Result<Vec<PipelineEntry>, ApiError> {
     let RawPipeline {
