@@ -5,12 +5,9 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, ClientConfigKey, RetryConfig};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fmt, fs, io};
-
-/// The owner that an NFS server gives to the files of root.
-const NOBODY: u32 = 65534;
 
 /// Without one of these, `object_store` would ask the metadata address of a cloud that may not be
 /// there.
@@ -61,7 +58,7 @@ impl RepositoryLocation {
         // The first read reports a folder that cannot be examined.
         let owned = fs::metadata(path.join("repository")).or_else(|_| fs::metadata(path));
         match owned.map(|file| file.uid()) {
-            Ok(owner) if rustix::process::geteuid().is_root() && ![0, NOBODY].contains(&owner) => {
+            Ok(owner) if owner != 0 && makes_files_of_root(path) => {
                 Err(BackupError::OtherOwner(owner))
             }
             _ => Ok(()),
@@ -145,6 +142,17 @@ impl RepositoryLocation {
             advice,
         }
     }
+}
+
+/// Whether this process's new files in `folder` belong to root. Being root does not tell, because an
+/// NFS server gives them another owner.
+fn makes_files_of_root(folder: &Path) -> bool {
+    let owner = || {
+        tempfile::tempfile_in(folder)?
+            .metadata()
+            .map(|file| file.uid())
+    };
+    rustix::process::geteuid().is_root() && matches!(owner(), Ok(0))
 }
 
 impl FromStr for RepositoryLocation {

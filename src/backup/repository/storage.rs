@@ -187,8 +187,10 @@ fn read(root: &Path, name: &str) -> io::Result<Vec<u8>> {
 }
 
 fn write(root: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    if name != MARKER {
-        root.join(MARKER).metadata()?;
+    if name != MARKER && !root.join(MARKER).try_exists()? {
+        let why = "without its file `repository` it can only be read, until its cluster makes \
+                   another backup";
+        return Err(io::Error::new(ErrorKind::NotFound, why));
     }
     parents(root, name)?
         .iter()

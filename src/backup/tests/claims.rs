@@ -96,7 +96,8 @@ async fn a_file_of_another_program_that_is_called_repository_is_not_replaced() {
 #[tokio::test(start_paused = true)]
 #[ignore = "needs root"]
 async fn root_begins_no_repository_in_the_empty_folder_of_another_user() {
-    const OWNER: u32 = 23456;
+    // This is `nobody`, who also owns the files of root on an NFS share.
+    const OWNER: u32 = 65534;
     let folder = TempDir::new().unwrap();
     std::os::unix::fs::chown(&folder, Some(OWNER), None).unwrap();
 
