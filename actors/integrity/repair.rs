@@ -130,7 +130,8 @@ impl Repairs {
             RepairCommand::Start if progress.state != RepairState::Idle => {
                 let RepairProgress { kind, shards, .. } = &*progress;
                 return Err(format!(
-                    "a {kind} has done {shards} of {SHARD_COUNT} shards: cancel it first"
+                    "a {kind} has done {shards} of {SHARD_COUNT} shards: `troupe repair {kind} \
+                     resume --wait` finishes it. To start anew, cancel it first"
                 ));
             }
             RepairCommand::Start => {

@@ -224,7 +224,7 @@ fn of_refusal(addr: &str, why: &Goodbye) -> Option<Finding> {
         Goodbye::OtherCluster => FindingKind::OtherCluster.found(format!(
             "the node at {addr} belongs to another cluster: correct the address, or remove it from `bootstrap_peers`. If \
              one of the two nodes is to join the other's cluster without its own data, stop it, move everything out of its \
-             `metadata_dir`, and start it"
+             `metadata_dir`, run `troupe node init`, and start it"
         )),
         Goodbye::OtherVersion(mismatch) => {
             FindingKind::OtherVersion.found(format!("there is no link to the peer at {addr}: {mismatch}"))

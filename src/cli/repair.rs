@@ -157,7 +157,7 @@ async fn wait(client: &Client, node: &str, bar: &ProgressBar) -> Result<String, 
         let details = worker.freeform.join("; ");
         match (worker.state, worker.queue_length) {
             (WorkerStateResp::Busy, Some(left)) => {
-                bar.set_position((SHARD_COUNT as u64).saturating_sub(left))
+                bar.set_position((SHARD_COUNT as u64).saturating_sub(left));
             }
             (_, Some(0)) => return Ok(details),
             _ => {

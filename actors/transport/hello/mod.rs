@@ -68,7 +68,7 @@ pub enum Goodbye {
     #[error(
         "the nodes belong to different clusters: check the address. If one of the two is to join \
          the other's cluster without its own data, stop it, move everything out of its \
-         `metadata_dir`, and start it"
+         `metadata_dir`, run `troupe node init`, and start it"
     )]
     OtherCluster,
     /// One of the programs is too old or too new.

@@ -80,7 +80,7 @@ pub(super) fn repair(progress: RepairProgress) -> JobReport {
     if kind == RepairKind::Compact {
         worker
             .freeform
-            .push("a compacted store is used after the node's next stop".to_owned());
+            .push("a finished compaction takes effect after the node's next stop".to_owned());
     } else {
         worker.freeform.push(format!(
             "last {kind}: {damaged} damaged items, {replaced} of them replaced, {corrected} partitions corrected"
