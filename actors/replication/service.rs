@@ -127,7 +127,7 @@ impl Inner {
                     wants_item_versions,
                 };
                 let written = self.write(from, version, writes, quota, mode);
-                self.router.calls().serve(written).await?
+                self.router.calls().serve(pin!(written)).await?
             }
             Message::Check {
                 version,
@@ -232,7 +232,7 @@ impl Inner {
         let outcome = self
             .router
             .calls()
-            .serve_unless_withdrawn((from, call), decided)
+            .serve_unless_withdrawn((from, call), pin!(decided))
             .await?;
 
         // A withdrawn transaction may have been proposed already, and can still take effect.

@@ -53,6 +53,8 @@ impl Calls {
     }
 
     /// Runs `work`, unless this node is stopping.
+    ///
+    /// Pass a large future as `pin!(work)`, or each function on its way holds room for a copy.
     pub async fn serve<T>(&self, work: impl Future<Output = T>) -> Result<T, Refusal> {
         let _admitted = self.admission.try_read().map_err(|_| Refusal::Stopping)?;
         Ok(work.await)

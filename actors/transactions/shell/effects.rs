@@ -31,13 +31,10 @@ impl<'r> EffectRunner<'r> {
         let node = self.router.node();
         let is_sole = self.router.is_sole(self.layout, self.shard);
         let began = Instant::now();
-        let replied = self
-            .router
-            .shards()
-            .ask_register(self.shard, request, is_sole);
 
         Box::pin(async move {
-            let reply = replied.await;
+            let shards = self.router.shards();
+            let reply = shards.ask_register(self.shard, request, is_sole).await;
             if matches!(reply, Ok(RegisterReply::Accepted { .. })) {
                 self.queues.note_commit(began.elapsed());
             }

@@ -11,6 +11,7 @@ use crate::http::grant::Grant;
 use crate::http::json::{push_list, push_string};
 use crate::http::limits::RESULT_BYTES_ESTIMATE;
 use crate::http::response_budget::ResponseBudget;
+use std::pin::pin;
 use std::sync::Arc;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_causality::{TokenKey, Value};
@@ -89,7 +90,7 @@ impl Transactor {
 
         let outcome = self.replicas.transact(Arc::clone(transaction));
         let outcome = match &mut batch {
-            Some(batch) => batch.decide(transaction, outcome).await,
+            Some(batch) => batch.decide(transaction, pin!(outcome)).await,
             None => outcome.await,
         };
 
