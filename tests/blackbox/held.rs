@@ -88,34 +88,6 @@ fn get_octets(client: &Client, sk: &str) -> Request {
 
 #[test]
 #[ignore = "slow: run `.ci/run`"]
-fn unread_pipelines_stay_within_their_budget_and_others_are_served() {
-    let node = Node::fresh(&[]);
-    let client = node.client().once();
-    let neighbour = neighbour(&node);
-    put(&client, "sk", 16_000);
-    put(&neighbour, "sk", 16_000);
-    let entries = vec![json!({ "pk": "pk", "sk": "sk" }); 64];
-    let request = client.sign(client.pipeline_request(&entries)).to_bytes();
-
-    // All answers together would take 520 MiB.
-    check_bounded(&node, 350, || {
-        let leave_unread = |_| {
-            let mut connection = Connection::open_narrow(client.addr).unwrap();
-            connection.send(&request).unwrap();
-            assert!(!connection.is_closed_by_server(), "its answer begins");
-            connection
-        };
-        let _unread: Vec<_> = (0..400).map(leave_unread).collect();
-
-        for answer in neighbour.pipeline(&entries) {
-            answer.unwrap().expect(200);
-        }
-        client.get("pk", "sk").expect(200);
-    });
-}
-
-#[test]
-#[ignore = "slow: run `.ci/run`"]
 fn unread_responses_stay_within_their_budget_and_others_are_served() {
     let node = node_of_large_values();
     let client = node.client().once();

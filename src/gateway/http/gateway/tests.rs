@@ -1,10 +1,11 @@
 //! Pipelines on nodes in memory, under a virtual clock.
 
 use super::Gateway;
+use crate::budget::Budget;
 use crate::call::Access;
 use crate::http::grant::Grant;
 use crate::http::k2v::parse_pipeline;
-use crate::http::k2v::tests::{CALLER, MINUTE, NODE, Scene, next_chunk, round_trips_since};
+use crate::http::k2v::tests::{CALLER, MINUTE, NODE, OWNER, Scene, next_chunk, round_trips_since};
 use crate::http::limits::{PIPELINE_BODY_BYTES_MAX, PIPELINE_ENTRY_BYTES};
 use crate::http::request_log::RequestLog;
 use crate::http::sigv4::VerifierConfig;
@@ -116,4 +117,20 @@ async fn a_revocation_after_the_admission_stops_the_entries() {
     let mut answer = serve(&scene, &grant, &[read("0"), set("1")]).await;
     assert_eq!(next_lines(&mut answer).await, json!([[0, 403], [1, 403]]));
     assert_eq!(scene.items().await, 1);
+}
+
+#[actix_rt::test]
+async fn unread_pipelines_use_up_only_the_share_of_their_own_key() {
+    tokio::time::pause();
+    let mut scene = Scene::with_items(1).await;
+    scene.service.requests = Budget::new(9 * PIPELINE_ENTRY_BYTES, 0);
+    let hoarder = scene.grant(CALLER, Access::Write);
+    let _unread = serve(&scene, &hoarder, &vec![read("0"); 4]).await;
+
+    let (_, line) = next_chunk(&mut serve(&scene, &hoarder, &[set("1")]).await).await;
+    assert!(line.contains(r#""alone":true"#), "{line}");
+    assert_eq!(scene.items().await, 1);
+
+    let mut other = serve(&scene, &scene.grant(OWNER, Access::Write), &[read("0")]).await;
+    assert_eq!(next_lines(&mut other).await, json!([[0, 200]]));
 }

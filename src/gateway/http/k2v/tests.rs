@@ -57,7 +57,7 @@ pub(crate) const NODE: NodeId = NodeId([1; 32]);
 pub(crate) const CALLER: KeyId = KeyId::from_random([1; 12]);
 
 /// The key that prepares and inspects the bucket.
-const OWNER: KeyId = KeyId::from_random([2; 12]);
+pub(crate) const OWNER: KeyId = KeyId::from_random([2; 12]);
 
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 
