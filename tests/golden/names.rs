@@ -82,7 +82,12 @@ fn add_described(owner: &str, described: &Value, names: &mut Names) {
     for (keyword, part) in described.as_object().into_iter().flatten() {
         let found: Vec<&str> = match (keyword.as_str(), part) {
             ("properties" | "headers", Value::Object(fields)) => {
-                fields.keys().map(String::as_str).collect()
+                // Their names are no keywords, even if one is `headers`.
+                for (name, field) in fields {
+                    names.insert(format!("{owner} {name}"));
+                    add_described(owner, field, names);
+                }
+                continue;
             }
             ("enum" | "x-codes", Value::Array(words)) => {
                 words.iter().filter_map(Value::as_str).collect()
