@@ -41,6 +41,10 @@ pub(crate) enum Attack {
     Deletes,
     /// Leaves a long listing unread as each of 500 users
     Identities,
+    /// Sends pipelines of 32 reads and 32 writes to the victim's shard, on 50 connections
+    Pipelines,
+    /// Leaves 400 pipelines unread, each with 64 reads of 16 kB
+    UnreadPipelines,
 }
 
 impl Attack {
@@ -130,6 +134,22 @@ impl Attack {
                     eve.request("POST", None, &[("delete", "")])
                         .with_body(format!("[{queries}]")),
                 )
+            }
+            Attack::Pipelines => {
+                let partition = beside_victim(node);
+                let entry = |n: usize| match n % 2 {
+                    0 => json!({"pk": partition, "sk": "1"}),
+                    _ => {
+                        json!({"pk": partition, "transact": {"ops": [{"sk": n.to_string(), "add": 1}]}})
+                    }
+                };
+                let entries: Vec<_> = (0..64).map(entry).collect();
+                busy(size(50), eve.pipeline_request(&entries))
+            }
+            Attack::UnreadPipelines => {
+                eve.put(EVE, "k", None, [7; 16_000]).expect(204);
+                let reads = eve.pipeline_request(&vec![json!({"pk": EVE, "sk": "k"}); 64]);
+                Crowd::default().with(size(400), Habit::Stalled, eve, [reads])
             }
             Attack::Identities => {
                 let listing = long_listing(eve, &nested(size(500)), 1);
