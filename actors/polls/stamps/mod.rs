@@ -4,7 +4,7 @@
 //! the stamp, nothing can have been lost, and no further message is needed. Otherwise the replicas
 //! are asked what they vouch for, and `core.rs` judges their answers.
 //!
-//! The [`StampState`] says when a renewal asks. It begins as `Unchecked`.
+//! The `StampState` says when a renewal asks. It begins as `Unchecked`.
 //!
 //! | from | when | to | in |
 //! |---|---|---|---|
