@@ -159,6 +159,7 @@ openapi() {
     curl --silent --show-error --fail --output k2v.json "http://$admin/k2v-openapi.json"
     # Without hooks, because they only format the code.
     echo 'post_hooks: []' >generator.yml
+    echo 'content_type_overrides: {application/x-ndjson: text/plain}' >>generator.yml
     "$python" -m openapi_python_client generate --path k2v.json --config generator.yml --meta none \
         --output-path generated_k2v --fail-on-warning
     PYTHONPATH=$folder "$python" -B "$root/tests/clients/openapi/generated_client.py"
