@@ -9,6 +9,7 @@ import sys
 import time
 import unittest
 from collections.abc import Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from email import message_from_bytes
@@ -308,6 +309,17 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
         await asyncio.gather(thread, asyncio.to_thread(child.join))
         in_flight.serve()
         self.assertEqual((await self.outcomes(calls), child.exitcode), ([0, 1, 0, 1, 2], 0))
+
+    async def test_a_call_in_another_thread_does_not_divide_the_calls_of_a_turn(self) -> None:
+        async def call_elsewhere() -> None:
+            with ThreadPoolExecutor() as threads:
+                error = threads.submit(asyncio.run, self.items.get("\ud800")).exception()
+            self.assertIsInstance(error, k2v.InvalidRequest)
+
+        calls = self.start(self.items.incr("n", 1), call_elsewhere(), self.items.incr("n", 2))
+        [request] = await self.serve(1)
+        self.assertEqual(len(request.entries), 2)
+        self.assertEqual(await self.outcomes(calls), [1, None, 2])
 
     async def test_a_script_exits_by_itself_and_leaves_no_task(self) -> None:
         pipe = asyncio.subprocess.PIPE

@@ -5,6 +5,7 @@ import functools
 import inspect
 import math
 import socket
+import threading
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
@@ -49,13 +50,21 @@ class LoopState:
         self.gatherer = Gatherer(loop, _run)
 
 
-_STATES = weakref.WeakKeyDictionary[Caller, LoopState]()
+class ThreadStates(threading.local):
+    """Loops in several threads may use one bucket at the same time, and must not replace each other's states."""
+
+    def __init__(self) -> None:
+        self.by_caller = weakref.WeakKeyDictionary[Caller, LoopState]()
+
+
+_STATES = ThreadStates()
 
 
 def _state(caller: Caller) -> LoopState:
-    loop, state = asyncio.get_running_loop(), _STATES.get(caller)
+    loop = asyncio.get_running_loop()
+    state = _STATES.by_caller.get(caller)
     if not state or state.loop is not loop:
-        state = _STATES[caller] = LoopState(loop)
+        state = _STATES.by_caller[caller] = LoopState(loop)
     return state
 
 
