@@ -54,9 +54,9 @@ fn a_copy_that_starts_beside_its_original_exits_and_both_addresses_are_reported(
     let ended = copy.home.configure(&copy.config).try_run(&["server"]);
     let said = ended.err;
     assert_eq!(ended.code, 1, "{said}");
-    let last = said.lines().last().expect("it says why");
-    check_named(last, both, "the copy");
-    assert!(last.contains("leave it stopped"), "{last}");
+    // Other threads may still log after it.
+    let error = said.lines().find(|line| line.contains("leave it stopped"));
+    check_named(error.unwrap_or_else(|| panic!("{said}")), both, "the copy");
 
     for at in 0..3 {
         wait_until(&format!("`status` of node {at} names both"), || {
