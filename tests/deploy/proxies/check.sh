@@ -129,16 +129,15 @@ check_lost_answers() { # PROGRAM
 
 # The same nodes never end this answer, so a proxy that buffers or compresses it would hold its first line back.
 check_unfinished_pipeline() { # PROGRAM
-    local version client
     start_proxy "$1"
-    for version in --http2 --http1.1; do
-        : >lines.log
-        curl --silent --no-buffer --compressed "$version" --data-binary '{}' "$K2V_ENDPOINT/b?pipeline=" >>lines.log &
-        client=$!
-        await grep -q '^{"index":0.*}$' lines.log
-        kill "$client"
-    done
+    await gets_first_line --http2
+    await gets_first_line --http1.1
     stop_proxy
+}
+
+gets_first_line() { # HTTP-VERSION
+    curl --silent --no-buffer --compressed --max-time 1 "$1" --data-binary '{}' "$K2V_ENDPOINT/b?pipeline=" >lines.log || true
+    grep -q '^{"index":0.*}$' lines.log
 }
 
 is_watched() { # PARTITION
