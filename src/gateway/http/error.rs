@@ -45,7 +45,7 @@ pub enum ApiError {
     /// The signature does not match, and what is known of the cause.
     #[error(transparent)]
     Mismatch(Mismatch),
-    #[error("the access key may not {} this bucket, or there is no bucket of this name", access_verb(*.needed))]
+    #[error("these credentials may not {} this bucket, or there is no bucket of this name", access_verb(*.needed))]
     Forbidden { needed: Access },
     /// The permission covers only a part of the bucket.
     #[error("these credentials may {} only the partitions whose keys begin with '{prefix}'", access_verb(*.needed))]

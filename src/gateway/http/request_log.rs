@@ -290,8 +290,8 @@ fn detail(error: &ApiError, reason: &str, key: Option<KeyId>, has_bucket: bool) 
             "the signature does not match: the secret is wrong, or the request was changed"
         }
         (_, ApiError::Forbidden { .. }) if !has_bucket => "no bucket has the name in the request",
-        ("no_read_permission", _) => "the access key may not read this bucket",
-        ("no_write_permission", _) => "the access key may not write to this bucket",
+        ("no_read_permission", _) => "the credentials may not read this bucket",
+        ("no_write_permission", _) => "the credentials may not write to this bucket",
         (_, ApiError::Mismatch(_)) => {
             "the signature covers another host, path or body than the node received"
         }
