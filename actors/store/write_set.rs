@@ -46,10 +46,14 @@ impl<'w> WriteSet<'w> {
         view: &impl RowView,
         digests: &SegmentDigests,
     ) -> Result<WriteSet<'w>, CommitError> {
-        let count =
-            group.items.len() + group.partitions.len() + group.shards.len() + group.control.len();
+        let count = group.items.len()
+            + group.partitions.len()
+            + group.shards.len()
+            + group.registers.len()
+            + group.control.len();
+        let register_bytes: usize = group.registers.values().map(|row| row.len()).sum();
         let rows = Vec::with_capacity(count);
-        let buffer = Vec::with_capacity(count * 64);
+        let buffer = Vec::with_capacity(count * 64 + register_bytes);
         let mut rows = WriteSet {
             rows,
             buffer,

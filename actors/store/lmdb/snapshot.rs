@@ -15,7 +15,7 @@ use troupe_base::ids::{ItemKey, SortKey};
 /// A view of an LMDB environment.
 pub struct LmdbSnapshot<'s> {
     txn: RoTxn<'s, WithoutTls>,
-    tables: Databases,
+    tables: &'s Databases,
     damage: &'s DamagedRows,
     cache: &'s PageCache,
     /// Set if reads must not wait for the disk.
@@ -32,7 +32,7 @@ struct Probe<'s> {
 impl<'s> LmdbSnapshot<'s> {
     pub(super) fn new(
         txn: RoTxn<'s, WithoutTls>,
-        tables: Databases,
+        tables: &'s Databases,
         damage: &'s DamagedRows,
         cache: &'s PageCache,
     ) -> LmdbSnapshot<'s> {

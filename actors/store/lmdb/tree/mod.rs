@@ -254,7 +254,7 @@ impl Tree for LmdbTree {
     fn view(&self) -> Result<LmdbSnapshot<'_>, StoreError> {
         Ok(LmdbSnapshot::new(
             self.env.read_txn()?,
-            self.tables,
+            &self.tables,
             &self.damage,
             &self.cache,
         ))
