@@ -191,9 +191,9 @@ impl MergeRequest {
     }
 }
 
-/// Serialising into a slice copies an item at once. Serialising into a vector would copy it byte by
-/// byte.
-pub(super) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
+/// Encodes a message with one allocation of exactly its size. A vector that grew would be
+/// reallocated several times, and would need one more allocation to become [`Bytes`].
+pub fn to_bytes(value: &impl Serialize) -> Vec<u8> {
     let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
     let mut bytes = vec![0; size.expect("it is made of what postcard knows")];
     postcard::to_slice(value, &mut bytes).expect("the buffer is long enough");

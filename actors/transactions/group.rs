@@ -16,6 +16,7 @@ use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::knob::Knob;
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS, TRANSACTION_GROUP_BYTES_MAX};
 use troupe_causality::{Context, Item};
+use troupe_quorum::message::encode;
 use troupe_quorum::message::transaction::{
     Idempotency, ItemOperation, OperationResult, RequestOutcome, TakeKind, TakeQuery, Transaction,
     TransactionBody,
@@ -519,10 +520,8 @@ impl<'g> Evaluator<'g> {
             && is_new
             && request.transaction.ends_with(&outcome)
         {
-            let record =
-                postcard::to_allocvec(&(self.applier.next_time(), once.fingerprint, &outcome));
-            self.recorded
-                .insert(once.id, record.expect("a vector grows").into());
+            let record = encode(&(self.applier.next_time(), once.fingerprint, &outcome));
+            self.recorded.insert(once.id, record.into());
         }
         Some(outcome)
     }

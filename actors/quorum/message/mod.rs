@@ -442,7 +442,7 @@ impl<'a> Message<'a> {
 }
 
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(message).expect("sequences know their lengths, and a vector grows")
+    troupe_shard::message::to_bytes(message)
 }
 
 /// Reads one whole message.
