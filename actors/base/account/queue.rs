@@ -119,9 +119,12 @@ impl<T> FairQueue<T> {
     }
 
     /// Takes the items for which `is_taken` holds. The other items keep their places.
-    pub fn extract(&mut self, mut is_taken: impl FnMut(&T) -> bool) -> Vec<T> {
+    pub fn extract(&mut self, is_taken: impl Fn(&T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
-        self.0.extract(&mut is_taken, &mut taken);
+        // Mostly there is none, and then no branch needs to be rebuilt.
+        if self.0.any(&is_taken) {
+            self.0.extract(&is_taken, &mut taken);
+        }
         taken
     }
 }
@@ -191,7 +194,12 @@ impl<T> Branch<T> {
         })
     }
 
-    fn extract(&mut self, is_taken: &mut impl FnMut(&T) -> bool, taken: &mut Vec<T>) {
+    fn any(&self, holds: &impl Fn(&T) -> bool) -> bool {
+        let mut ready = self.ready.iter().map(|(_, label)| &self.branches[label]);
+        self.items.iter().any(|(_, item)| holds(item)) || ready.any(|branch| branch.any(holds))
+    }
+
+    fn extract(&mut self, is_taken: &impl Fn(&T) -> bool, taken: &mut Vec<T>) {
         for (account, item) in std::mem::take(&mut self.items) {
             if is_taken(&item) {
                 self.len -= 1;

@@ -301,8 +301,10 @@ impl Leader {
             effects.extend(running.decision.step(now, Event::PeerLostData));
         }
 
-        effects.extend(running.decision.step(now, event));
-        effects
+        // Mostly there are no earlier effects, and then this copies nothing.
+        let mut all = running.decision.step(now, event);
+        all.splice(..0, effects);
+        all
     }
 
     /// Refuses the queued work that another replica should do. Returns an event if that goes for
