@@ -14,6 +14,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
+PROMISES = ROOT / "actors/engine/tests/nodes/run.rs"
 
 PACKAGES = ["anti-entropy", "base", "control", "engine", "membership", "store", "transport"]
 TARGETS = ["--lib", "--test=crash", "--test=exhaustive", "--test=nodes", "--test=replicas"]
@@ -31,6 +32,10 @@ def main():
     if unmatched := wanted - (planted & sought):
         sys.exit(f"error: not in both bugs.patch and searches.toml: {', '.join(sorted(unmatched))}")
 
+    named = {search.get("promise") for search in table["simulator"].values()}
+    if unproven := promises() - named:
+        sys.exit(f"error: searches.toml names no bug that breaks {', '.join(sorted(unproven))}")
+
     missed = []
     for bug, search, is_found in verdicts(build(), table, wanted):
         print(f"{'found' if is_found else 'MISSED'}: {bug}: {search}", flush=True)
@@ -38,6 +43,12 @@ def main():
             missed.append(bug)
     if missed:
         sys.exit(f"error: a search has missed {', '.join(missed)}")
+
+
+def promises():
+    """Returns the variants of the simulator's `Promise`."""
+    variants = re.search(r"enum Promise \{(.*?)\n\}", PROMISES.read_text(), re.DOTALL)[1]
+    return set(re.findall(r"^ +(\w+)", variants, re.MULTILINE))
 
 
 def build():
@@ -58,23 +69,24 @@ def verdicts(programs, table, wanted):
             require_pass(*test)
         for bug in bugs:
             failure = failure_of(*test, bug)
-            yield bug, search["test"], failure is not None and search.get("promise", "") in failure
+            yield bug, search["test"], failure is not None and search.get("message", "") in failure
 
-    for bug, options in table["simulator"].items():
+    for bug, search in table["simulator"].items():
         if bug in wanted:
-            run = first_broken_run(programs["nodes"], options, bug)
-            yield bug, run or options, run is not None
+            run = first_broken_run(programs["nodes"], bug, **search)
+            yield bug, run or search, run is not None
 
 
-def first_broken_run(simulator, options, bug):
-    """Returns the options of the first run in which the bug breaks a promise, and that promise."""
+def first_broken_run(simulator, bug, options, promise=None, message=""):
+    """Returns the options of the first run in which the bug breaks `promise`, or any if none is given, and the promise."""
     for seed in range(SEEDS_MAX):
         run = f"{options} --seed {seed}"
         test = (simulator, "replay", {"TROUPE_SIM_REPLAY": f"{run} --search 1"})
         if failure := failure_of(*test, bug):
             require_pass(*test)
-            if promise := re.search(r"broken: Some\(\((\w+)", failure):
-                return f"{run}: {promise[1]}"
+            broken = re.search(r"broken: Some\(\((\w+), (.*)", failure)
+            if broken and promise in (None, broken[1]) and message in broken[2]:
+                return f"{run}: {broken[1]}"
     return None
 
 
