@@ -33,8 +33,11 @@ const SAMPLE: &[&str] = &[
     "--scenario Takeovers --search 3",
     "--scenario Clocks --search 4",
     "--scenario Rollbacks --search 18",
-    // A node with a new disk and a wrong clock. It comes last, so that the others keep their seeds.
+    // Further lines come last, so that the others keep their seeds.
+    // A node with a new disk and a wrong clock.
     "--scenario Clocks --nodes 3 --only ClockJump,LostDisk --pace busy --search 3",
+    // A leader that stops in the middle of a decision.
+    "--scenario Days --nodes 5 --workload Transfers --only Restart --pace usual --search 6",
 ];
 
 #[test]
