@@ -21,6 +21,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 BUILT = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 OUTPUT = BUILT / "report"
+STAGING = (BUILT / "staging").resolve()
 # Ends a benchmark that hangs.
 RUN_SECONDS_MAX = 600
 # The options of the load generator: the value in a report, and that with `--smallest`.
@@ -240,8 +241,9 @@ def parse_options():
     for name in options.sections:
         if name not in PAGES:
             parser.error(f"there is no section {name!r}. The sections are: {', '.join(PAGES)}")
-    options.build = f"profile `{options.program.resolve().parent.name}`" if options.program else "as packaged"
-    options.program = options.program.resolve() if options.program else build_program()
+    options.program = (options.program or build_program()).resolve()
+    is_packaged = options.program.is_relative_to(STAGING)
+    options.build = "as packaged" if is_packaged else f"profile `{options.program.parent.name}`"
     if options.benchmarks:
         needed = {"scale" if name == "scale" else "gateway" for name in options.sections or PAGES}
         options.benchmarks = {name: newest(options.benchmarks, name) for name in needed}
@@ -253,7 +255,7 @@ def parse_options():
 def build_program():
     """The program of a release. `cargo bench` builds a `troupe` too, but without a profile and without jemalloc."""
     subprocess.run([ROOT / "deploy/release.sh", "programs"], check=True)
-    return BUILT / "staging" / subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip() / "troupe"
+    return STAGING / subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip() / "troupe"
 
 
 def build_benchmarks():
