@@ -92,6 +92,14 @@ export interface LocalCopyOptions {
   merge?: (base: MergeBase, local: Content, remote: Content) => Edit | Promise<Edit>
 }
 
+/** A copy that this browser holds, whether or not a tab has it open. */
+export interface StoredCopy {
+  readonly bucket: string
+  readonly partitionKey: string
+  /** The number of items with edits that the store has not confirmed. */
+  readonly unsent: number
+}
+
 export interface ChangeEvent extends Event {
   /** The items whose values, expiry or `isUnsent` have changed. */
   readonly keys: readonly string[]
@@ -109,6 +117,17 @@ export class LocalCopy extends EventTarget {
   private constructor()
   /** Waits for no request. A copy that exists opens, and can be read, on a full device too. */
   static open(partition: Partition, options: LocalCopyOptions): Promise<LocalCopy>
+  /** The user's copies in this browser, of all buckets. It needs no network and no credentials. */
+  static listAll(options: { user: string }): Promise<StoredCopy[]>
+  /**
+   * Removes all of the user's copies from this browser, and closes them in all tabs. It needs no
+   * network and no credentials, so the store keeps their receipts.
+   *
+   * If any has unsent edits, it throws `Conflict` with the code `Unsent` and removes none, unless
+   * it is told to discard them. An edit that another tab makes during the call has the same effect,
+   * except that copies without unsent edits may be gone by then.
+   */
+  static eraseAll(options: { user: string; discardUnsent?: boolean }): Promise<void>
   /**
    * Deletes the receipts of devices that have written nothing for `unusedFor` seconds, at least a
    * day, and returns how many. It needs no browser.
@@ -149,7 +168,7 @@ export class LocalCopy extends EventTarget {
   update(sortKey: string, change: (item: LocalItem) => Edit): Promise<void>
   /**
    * Discards an item's unsent edits. If they turn out to have reached the store, they are undone
-   * there.
+   * there. An item that the store has lost is still given back, unless the store has refused that.
    */
   revert(sortKey: string): Promise<void>
   /**

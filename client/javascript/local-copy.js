@@ -4,6 +4,7 @@
 //
 //   record, receipt, merges              the rules for one item, without I/O
 //   disk, step, state, reads, database   the storage that all tabs share
+//   stored                               all copies of a user
 //   leadership, syncer, session          the one tab that syncs
 //   sender, planner, turns, batches      edits on their way to the store
 //   receiver, intake, position           the store's changes on their way to the disk
@@ -11,7 +12,7 @@
 
 import { checkCount, checked, checkKey, DELETE, listOf, pairsOf, RANGE } from './src/arguments.js'
 import { randomName } from './src/encoding.js'
-import { Conflict, Denied, InvalidRequest, K2VError, Unavailable } from './src/errors.js'
+import { Denied, InvalidRequest, K2VError, Unavailable } from './src/errors.js'
 import { Disk } from './src/local-copy/disk.js'
 import { KeyRange } from './src/local-copy/key-range.js'
 import { Leadership } from './src/local-copy/leadership.js'
@@ -22,6 +23,7 @@ import { valuesOf } from './src/local-copy/record.js'
 import { removeReceipts } from './src/local-copy/remote.js'
 import { PASSING_REFUSALS } from './src/local-copy/sender.js'
 import { summaryOf } from './src/local-copy/session.js'
+import { checkSent, databaseName, eraseStored, listStored } from './src/local-copy/stored.js'
 import { Syncer } from './src/local-copy/syncer.js'
 import { Partition } from './src/partition.js'
 import { Content } from './src/values.js'
@@ -43,18 +45,24 @@ export class LocalCopy extends EventTarget {
     checkCount('LocalCopy.open', arguments, 2)
     const { bucket } = Partition.callerOf(partition, 'LocalCopy.open')
     const { user, merge } = checked('LocalCopy.open', options, ['user', 'merge'])
-    if (!user) {
-      const why = "otherwise this browser's next user would send the edits of the last"
-      throw new InvalidRequest(`LocalCopy.open needs \`user\`, the id of who is signed in: ${why}`)
-    }
-    if (!globalThis.indexedDB || !globalThis.navigator?.locks) {
-      throw new InvalidRequest(
-        'LocalCopy needs IndexedDB and Web Locks: use it in a page from https or localhost',
-      )
-    }
+    checkBrowserAndUser('LocalCopy.open', user)
 
-    const databaseName = `troupe-k2v ${JSON.stringify([user, bucket, partition.key])}`
-    return new LocalCopy(partition, await Disk.open(databaseName), merge)
+    const disk = await Disk.open(databaseName(user, bucket, partition.key))
+    return new LocalCopy(partition, disk, merge)
+  }
+
+  static async listAll(options) {
+    checkCount('listAll', arguments, 1)
+    const { user } = checked('listAll', options, ['user'])
+    checkBrowserAndUser('listAll', user)
+    return await listStored(user)
+  }
+
+  static async eraseAll(options) {
+    checkCount('eraseAll', arguments, 1)
+    const { user, discardUnsent } = checked('eraseAll', options, ['user', 'discardUnsent'])
+    checkBrowserAndUser('eraseAll', user)
+    await eraseStored(user, discardUnsent)
   }
 
   static async removeReceipts(partition, options) {
@@ -114,7 +122,7 @@ export class LocalCopy extends EventTarget {
   }
 
   async set(sortKey, value) {
-    checkCount('set', arguments, 2)
+    checkEditCount('set', arguments, 2)
     await this.setMany([[sortKey, value]])
   }
 
@@ -124,7 +132,7 @@ export class LocalCopy extends EventTarget {
   }
 
   async setMany(entries) {
-    checkCount('setMany', arguments, 1)
+    checkEditCount('setMany', arguments, 1)
     const values = new Map(
       pairsOf('setMany', entries).map(([key, value]) => [key, valuesOf(value)]),
     )
@@ -135,7 +143,7 @@ export class LocalCopy extends EventTarget {
   }
 
   async update(sortKey, change) {
-    checkCount('update', arguments, 2)
+    checkEditCount('update', arguments, 2)
     await this.#edit([sortKey], (record, edit) => {
       const now = this.#expiryTime()
       const value = change(this.#itemOf(record, now))
@@ -148,7 +156,9 @@ export class LocalCopy extends EventTarget {
 
   async revert(sortKey) {
     checkCount('revert', arguments, 1)
-    await this.#edit([sortKey], (record, edit) => record.reverted(edit))
+    await this.#edit([sortKey], (record, edit, { refused }) => {
+      return record.reverted(edit, refused.get(sortKey)?.code)
+    })
   }
 
   async sync(options) {
@@ -173,9 +183,7 @@ export class LocalCopy extends EventTarget {
     checkCount('erase', arguments, 1)
     const { discardUnsent } = checked('erase', options, ['discardUnsent'])
     const { receipt, batches } = await this.#disk.erase(({ unsent }) => {
-      if (!unsent || discardUnsent) return
-      const why = `only this device has the edits of ${unsent} items`
-      throw new Conflict(`${why}: sync, or pass \`discardUnsent\``, { code: 'Unsent' })
+      if (!discardUnsent) checkSent([{ partitionKey: this.#partition.key, unsent }])
     })
 
     const signal = AbortSignal.timeout(FAREWELL_TIMEOUT_MS)
@@ -211,7 +219,7 @@ export class LocalCopy extends EventTarget {
 
     const editing = this.#disk.write(async (step) => {
       for (const record of await step.records(keys)) {
-        step.store(record, change(record, step.nextEdit(this.#instance)))
+        step.store(record, change(record, step.nextEdit(this.#instance), step.state))
       }
     })
     this.#lastEdit = editing.catch(() => {})
@@ -253,6 +261,25 @@ export class LocalCopy extends EventTarget {
     this.#status = { ...status, refused, error: error ?? refused.at(-1)?.error }
     return true
   }
+}
+
+function checkBrowserAndUser(method, user) {
+  if (!user) {
+    const why = "otherwise this browser's next user would send the edits of the last"
+    throw new InvalidRequest(`${method} needs \`user\`, the id of who is signed in: ${why}`)
+  }
+  if (!globalThis.indexedDB || !globalThis.navigator?.locks) {
+    throw new InvalidRequest(
+      'LocalCopy needs IndexedDB and Web Locks: use it in a page from https or localhost',
+    )
+  }
+}
+
+/** The calls of a `Partition` with the same names take an expiry in a further argument. */
+function checkEditCount(method, { length }, most) {
+  if (length <= most) return
+  const rule = `${method} of a local copy takes no options, and its edits have no expiry`
+  throw new InvalidRequest(`${rule}: write an item that expires through its \`Partition\``)
 }
 
 function progressOf({ progress }) {

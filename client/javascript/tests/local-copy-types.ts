@@ -8,6 +8,13 @@ export function aListenerCanBeRemoved(copy: LocalCopy, listener: (event: ChangeE
   copy.removeEventListener('change', listener)
 }
 
+export async function signingOutNeedsItsUser() {
+  const copies = await LocalCopy.listAll({ user: 'ann' })
+  await LocalCopy.eraseAll({ user: 'ann', discardUnsent: copies.some(({ unsent }) => unsent > 0) })
+  // @ts-expect-error: `user` is missing.
+  await LocalCopy.eraseAll({})
+}
+
 export async function aCopyNeedsItsUser(partition: Partition) {
   await LocalCopy.open(partition, { user: 'ann' })
   // @ts-expect-error: `user` is missing.

@@ -93,6 +93,25 @@ class WithoutANode(unittest.TestCase):
         self.assertEqual(self.sql("SELECT * FROM own"), [(1,)])
         self.assertEqual(self.open(self.file).entries(), [])
 
+    def test_erase_all_spares_other_files_and_folders(self) -> None:
+        (self.folder / "bob").mkdir()
+        (self.folder / "letter.txt").write_text("no database" * 100)
+        self.sql("CREATE TABLE state AS SELECT '{}' AS json")
+        self.open(self.folder / "bob/notes.db").set("milk", "2 litres")
+        self.open(self.folder / "notes.db").set("tea", "green")
+
+        self.assertEqual(k2v.LocalCopy.list_all(self.folder), [k2v.StoredCopy(self.folder / "notes.db", "p", 1)])
+        self.assertRaises(k2v.InvalidRequest, k2v.LocalCopy.erase_all, self.folder, discard_unsent="no")
+        k2v.LocalCopy.erase_all(self.folder, discard_unsent=True)
+        self.assertEqual({file.name for file in self.folder.iterdir()}, {"bob", "letter.txt", "copy.db"})
+        self.assertEqual(len(k2v.LocalCopy.list_all(self.folder / "bob")), 1)
+        self.assertEqual(k2v.LocalCopy.list_all(self.folder / "nobody"), [])
+
+    def test_a_damaged_file_is_not_skipped_in_silence(self) -> None:
+        self.open(self.file).close()
+        self.file.write_bytes(self.file.read_bytes()[:5000])
+        self.assertRaisesRegex(k2v.InvalidRequest, "copy.db", k2v.LocalCopy.erase_all, self.folder)
+
     def test_errors_name_the_path_and_a_tilde_is_the_home(self) -> None:
         self.file.write_text("no database" * 100)
         for path in (self.file, self.folder / "missing/copy.db"):

@@ -31,6 +31,20 @@ export class Database {
     return new Database(await resultOf(request))
   }
 
+  /** Undefined if there is none, or no longer. It closes when another tab deletes it. */
+  static async openExisting(name) {
+    const request = indexedDB.open(name, 1)
+    request.onupgradeneeded = () => request.transaction.abort()
+    try {
+      const database = new Database(await resultOf(request))
+      database.onTakenAway(() => database.close())
+      return database
+    } catch (error) {
+      if (error.name !== 'AbortError') throw error
+      return undefined
+    }
+  }
+
   constructor(connection) {
     this.#connection = connection
   }

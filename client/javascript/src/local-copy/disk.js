@@ -39,6 +39,24 @@ export class Disk {
     }
   }
 
+  /** As `erase`, for a copy that this tab need not have open. It creates none. */
+  static async eraseNamed(name, check) {
+    const database = await Database.openExisting(name)
+    if (!database) return
+    const state = await database.state()
+    if (!state || state.isErased) return database.delete()
+
+    const disk = new Disk(name, database, state)
+    try {
+      await disk.erase(check)
+    } catch (error) {
+      // Another tab that signs out has erased it first.
+      if (error.code !== 'Closed') throw error
+    } finally {
+      disk.close()
+    }
+  }
+
   constructor(name, database, state) {
     this.name = name
     this.state = state

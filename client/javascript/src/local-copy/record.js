@@ -133,12 +133,16 @@ export class Record {
     return record.differs ? record.received(this.deferred) : record.reverted(edit)
   }
 
-  reverted(edit) {
+  /** `refusal` is the code with which the store has refused the item, if it has. */
+  reverted(edit, refusal) {
     if (this.deferred) return new Record({ key: this.key }).received(this.deferred)
 
-    const stored = this.forgotten.length
+    // This may be the last copy of what the store has lost. It stays, unless it cannot go back.
+    const isUnedited = same(this.local, this.forgotten)
+    const cannotGoBack = refusal === 'AccessDenied' || (refusal && isUnedited)
+    const stored = this.forgotten.length && !cannotGoBack
       ? { local: this.forgotten }
-      : { local: this.base, expires: latest(this.baseExpires) }
+      : { local: this.base, expires: latest(this.baseExpires), forgotten: [] }
     return this.with({ ...stored, own: [], isInDoubt: false, edits: this.#editsWith(edit) })
   }
 

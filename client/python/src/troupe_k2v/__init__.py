@@ -6,6 +6,7 @@ from ._blocking import Bucket, Job, Lease, Lock, Partition, Queue, RateLimit
 from ._copy.local_copy import LocalCopy, LocalItem
 from ._copy.receiver import MergeBase
 from ._copy.status import SyncError, SyncProgress, SyncStatus
+from ._copy.stored import StoredCopy
 from ._errors import (
     Conflict,
     Denied,
@@ -84,6 +85,7 @@ __all__ = [
     "Reset",
     "Result",
     "SlowDown",
+    "StoredCopy",
     "SyncError",
     "SyncProgress",
     "SyncStatus",

@@ -5,7 +5,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -257,6 +257,19 @@ class Leadership:
 
     def close(self) -> None:
         self._database.close()
+
+
+def saved_state_in(path: Path) -> State | None:
+    """`None` if the file is gone, erased, or no copy. It creates nothing."""
+    try:
+        with closing(sqlite3.connect(f"{path.as_uri()}?mode=rw", uri=True, timeout=limits.COPY_BUSY_MAX)) as database:
+            [(owner,)] = database.execute("PRAGMA application_id").fetchall()
+            rows = database.execute("SELECT json FROM state").fetchall() if owner == APPLICATION_ID else []
+    except sqlite3.Error as error:
+        if error.sqlite_errorcode == sqlite3.SQLITE_NOTADB or not path.exists():
+            return None
+        raise
+    return State.decode(rows[0][0]) if rows else None
 
 
 _CREATING = threading.Lock()

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import Never, Self
 
 from .. import _arguments as arguments
 from .. import _limits as limits
@@ -18,10 +18,10 @@ from .. import _wire as wire
 from .._arguments import DELETE, OMITTED, Delete, Duration, Omitted
 from .._asyncio import AsyncPartition
 from .._blocking import Partition
-from .._errors import Conflict, InvalidRequest
+from .._errors import InvalidRequest
 from .._items import Content, Value, encode_text
 from .._partition import BasePartition
-from . import remote
+from . import remote, stored
 from .disk import Disk
 from .receipt import RECEIPTS
 from .receiver import Merge
@@ -29,6 +29,7 @@ from .record import Edit, Record, Values, values_of
 from .sender import PASSING_REFUSALS, UNDELIVERABLE
 from .status import SyncStatus, error_of
 from .step import KeyRange, Step
+from .stored import StoredCopy
 from .syncer import OnChange, Syncer
 
 
@@ -68,7 +69,7 @@ class LocalCopy:
     ) -> Self:
         """Opens a file of its own, or creates it with the mode 0600. Without `background`, it syncs only during `sync`.
 
-        Give each user a separate file: its unsent edits are sent with the credentials of any process that opens it.
+        Give each user a separate folder: a file's unsent edits are sent with the credentials of whoever opens it.
 
         `merge(base, local, remote)` decides an item that both sides have changed, even to the same value. A deleted
         side does not exist. Nor does `base` for a new item, or if `base.is_unknown`: for siblings that were made
@@ -95,6 +96,22 @@ class LocalCopy:
         except (sqlite3.Error, OSError) as error:
             raise InvalidRequest(f"{file} cannot be opened: {error}") from error
         return cls(disk, syncer)
+
+    @staticmethod
+    def list_all(folder: str | os.PathLike[str]) -> list[StoredCopy]:
+        """The copies in a user's folder, by their paths. It skips subfolders and other files, and needs no network."""
+        return stored.list_all(Path(folder).expanduser().resolve())
+
+    @staticmethod
+    def erase_all(folder: str | os.PathLike[str], *, discard_unsent: bool = False) -> None:
+        """Erases the copies that `list_all` finds, and closes them in all processes. The store keeps their receipts.
+
+        If any has unsent edits, it raises `Conflict` with the code `Unsent` and removes none, unless it is told to
+        discard them. An edit that another process makes during the call has the same effect, except that copies without
+        unsent edits may be gone by then.
+        """
+        arguments.check("discard_unsent", discard_unsent, bool)
+        stored.erase_all(Path(folder).expanduser().resolve(), discard_unsent)
 
     @staticmethod
     def remove_receipts(partition: Partition, *, unused_for: Duration) -> int:
@@ -152,15 +169,17 @@ class LocalCopy:
             entries += [(record.key, self._item(record, now)) for record in page if record.shown(now)]
             keys = keys.below(page[-1].key) if reverse else keys.above(page[-1].key)
 
-    def set(self, sort_key: str, value: Value) -> None:
+    def set(self, sort_key: str, value: Value, **options: Never) -> None:
         """Replaces all values that the copy has now by one without an expiry."""
+        _refuse_options("set", options)
         self.set_many({_key(sort_key): value})
 
     def delete(self, sort_key: str) -> None:
         self.set_many({_key(sort_key): DELETE})
 
-    def set_many(self, values: Mapping[str, Value | Delete]) -> None:
+    def set_many(self, values: Mapping[str, Value | Delete], **options: Never) -> None:
         """Sets or deletes all of these items or none, with one write to the disk. The store may get them in parts."""
+        _refuse_options("set_many", options)
         if not isinstance(values, Mapping):
             raise InvalidRequest(f"values must map sort keys to values, and not be a {type(values).__name__}")
         edits = {_editable(key): values_of(value) for key, value in values.items()}
@@ -169,8 +188,9 @@ class LocalCopy:
             for key, local in edits.items():
                 self._edit(step, step.record(key), local, self._expiry_time(), is_update=False)
 
-    def update(self, sort_key: str, change: Callable[[LocalItem], Value | Delete]) -> None:
+    def update(self, sort_key: str, change: Callable[[LocalItem], Value | Delete], **options: Never) -> None:
         """Reads and sets an item in one step, and keeps its expiry. `change` must not use the copy."""
+        _refuse_options("update", options)
         arguments.function("change", change)
         with self._disk.step() as step:
             record = step.record(_editable(sort_key))
@@ -179,10 +199,13 @@ class LocalCopy:
             self._edit(step, record, local, now, is_update=True)
 
     def revert(self, sort_key: str) -> None:
-        """Discards an item's unsent edits. If they turn out to have reached the store, they are undone there."""
+        """Discards an item's unsent edits. If they turn out to have reached the store, they are undone there.
+
+        An item that the store has lost is still given back, unless the store has refused that.
+        """
         with self._disk.step() as step:
             record = step.record(_key(sort_key))
-            step.store(record, record.reverted(self._next_edit(step)))
+            step.store(record, record.reverted(self._next_edit(step), step.refusal_code(record.key)))
 
     def sync(self, timeout: float | None = None) -> bool:
         """Waits until the copy has all that the store had at the call, and every edit is confirmed or refused.
@@ -222,16 +245,7 @@ class LocalCopy:
         A file to which the application has added tables stays, with only those filled.
         If edits are unsent, it raises `Conflict` with the code `Unsent`, unless it is told to discard them.
         """
-        with self._disk.step() as step:
-            if (unsent := step.state.unsent) and not discard_unsent:
-                message = f"only this device has the edits of {unsent} items: sync, or pass discard_unsent=True"
-                raise Conflict(message, code="Unsent")
-            is_shared = step.erase()
-
-        self.close()
-        self._disk.lock_path.unlink(missing_ok=True)
-        if not is_shared:
-            self._disk.path.unlink(missing_ok=True)
+        stored.erase(self._disk, arguments.check("discard_unsent", discard_unsent, bool), self.close)
 
     def __enter__(self) -> Self:
         return self
@@ -260,6 +274,13 @@ class LocalCopy:
         shown = record.shown(now)
         entry = {"sk": record.key, "v": shown, "expires": [record.expiry_of(value) for value in shown]}
         return LocalItem(**vars(wire.content(self._disk.state.partition_key, entry)), is_unsent=record.is_unsent)
+
+
+def _refuse_options(method: str, options: Mapping[str, object]) -> None:
+    """The calls of a `Partition` with the same names take an expiry."""
+    if options:
+        rule = f"{method} of a local copy takes no options, and its edits have no expiry"
+        raise InvalidRequest(f"{rule}: write an item that expires through its `Partition`")
 
 
 def _key(sort_key: str) -> str:

@@ -160,13 +160,19 @@ class Record:
             return record
         return record.received(self.deferred, None) if record.differs else record.reverted(edit)
 
-    def reverted(self, edit: Edit) -> "Record":
+    def reverted(self, edit: Edit, refusal: str | None = None) -> "Record":
+        """`refusal` is the code with which the store has refused the item, if it has."""
         if self.deferred:
             return Record(self.key).received(self.deferred, None)
 
-        local = self.forgotten or self.base
-        expires = self.expires if self.forgotten else latest(self.base_expires)
-        return replace(self, local=local, own=[], expires=expires, is_in_doubt=False, edits=self._edits_with(edit))
+        # This may be the last copy of what the store has lost. It stays, unless it cannot go back.
+        is_unedited = self.local == self.forgotten
+        cannot_go_back = refusal == "AccessDenied" or (refusal and is_unedited)
+        if self.forgotten and not cannot_go_back:
+            stored = replace(self, local=self.forgotten)
+        else:
+            stored = replace(self, local=self.base, expires=latest(self.base_expires), forgotten=[])
+        return replace(stored, own=[], is_in_doubt=False, edits=self._edits_with(edit))
 
     def without_base(self) -> "Record":
         """The store has lost writes. The item meets it as if for the first time."""

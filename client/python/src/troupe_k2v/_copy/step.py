@@ -135,6 +135,10 @@ class Step:
             WHERE since IS NOT NULL AND is_due IS NOT 0 ORDER BY since
         """)
 
+    def refusal_code(self, key: str) -> str | None:
+        row = self._execute("SELECT code FROM refusals WHERE key = ?", [key]).fetchone()
+        return row[0] if row else None
+
     def refuse(self, key: str, error: SyncError) -> None:
         self.forget_refusal(key)
         self._execute("INSERT INTO refusals VALUES (?, 0, ?, ?, ?)", [key, *astuple(error)])

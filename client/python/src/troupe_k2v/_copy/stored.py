@@ -1,0 +1,75 @@
+"""The copies in one user's folder, and how a copy is erased."""
+
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from .._errors import Conflict, InvalidRequest
+from .disk import Disk, saved_state_in
+
+
+@dataclass(frozen=True)
+class StoredCopy:
+    """A copy's file, whether or not a process has it open."""
+
+    path: Path
+    partition_key: str
+    unsent: int
+    """The number of items with edits that the store has not confirmed."""
+
+
+def list_all(folder: Path) -> list[StoredCopy]:
+    with _naming(folder):
+        files = sorted(path for path in folder.iterdir() if path.is_file()) if folder.exists() else []
+
+    copies = []
+    for path in files:
+        with _naming(path):
+            if state := saved_state_in(path):
+                copies.append(StoredCopy(path, state.partition_key, state.unsent))
+    return copies
+
+
+def erase_all(folder: Path, discard_unsent: bool) -> None:
+    copies = list_all(folder)
+    if not discard_unsent:
+        _check_sent(copies)
+
+    for copy in copies:
+        try:
+            with _naming(copy.path), closing(Disk(copy.path.resolve(), copy.partition_key)) as disk:
+                erase(disk, discard_unsent, disk.close)
+        except InvalidRequest as error:
+            # Another process that signs out has erased it first.
+            if error.code != "Closed":
+                raise
+
+
+def erase(disk: Disk, discard_unsent: bool, close: Callable[[], None]) -> None:
+    """`close` ends this process's use of the files. Other processes find the copy empty at their next step."""
+    with disk.step() as step:
+        if not discard_unsent:
+            _check_sent([StoredCopy(disk.path, step.state.partition_key, step.state.unsent)])
+        is_shared = step.erase()
+
+    close()
+    disk.lock_path.unlink(missing_ok=True)
+    if not is_shared:
+        disk.path.unlink(missing_ok=True)
+
+
+def _check_sent(copies: list[StoredCopy]) -> None:
+    if counts := [f"{copy.unsent} in {copy.partition_key!r}" for copy in copies if copy.unsent]:
+        why = f"only this device has the edits of some items ({', '.join(counts)})"
+        raise Conflict(f"{why}: sync, or pass discard_unsent=True", code="Unsent")
+
+
+@contextmanager
+def _naming(path: Path) -> Iterator[None]:
+    """A file that cannot be read may be a copy, so it is never skipped in silence."""
+    try:
+        yield
+    except (sqlite3.Error, OSError) as error:
+        raise InvalidRequest(f"{path} cannot be opened: {error}") from error
