@@ -24,7 +24,7 @@ pub(super) enum BucketCommand {
         /// A name, an id, or the beginning of an id
         bucket: String,
     },
-    /// Show the largest partitions of a bucket, as quotas count them
+    /// Show the partitions of a bucket with the most stored bytes and tombstone bytes
     Largest {
         /// A name, an id, or the beginning of an id
         bucket: String,
@@ -70,7 +70,7 @@ pub(super) enum BucketCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct QuotaArgs {
-    /// The limit on bytes of keys and values, such as 10GiB; `none` removes it
+    /// The limit on stored bytes (keys, values and overhead), such as 10GiB; `none` removes it
     #[arg(long, value_name = "SIZE", value_parser = bound::<Bytes>, required_unless_present = "max_objects")]
     max_size: Option<Bound<Bytes>>,
     /// The limit on items; `none` removes it
@@ -270,12 +270,22 @@ async fn largest(client: &Client, bucket: &str) -> Result<Report, CliError> {
     let rows = found.partitions.iter().map(|row| {
         vec![
             Bytes(row.stored_bytes).to_string(),
+            Bytes(row.bytes).to_string(),
+            Bytes(row.tombstone_bytes).to_string(),
             row.entries.to_string(),
             row.tombstones.to_string(),
             row.partition_key.escape_debug().to_string(),
         ]
     });
-    let mut text = table(&["Stored", "Items", "Tombstones", "Partition"], rows);
+    let header = [
+        "Stored bytes",
+        "Value bytes",
+        "Tombstone bytes",
+        "Items",
+        "Tombstones",
+        "Partition",
+    ];
+    let mut text = table(&header, rows);
     if !found.complete {
         text += &format!(
             "\n\nOnly the first {} partitions were scanned.",
@@ -297,16 +307,16 @@ async fn list(client: &Client) -> Result<Report, CliError> {
         let items = bucket
             .totals
             .map_or("?".to_owned(), |totals| totals.entries.to_string());
-        let size = bucket
-            .totals
-            .map_or("?".to_owned(), |totals| Bytes(totals.bytes).to_string());
+        let size =
+            |bytes: Option<u64>| bytes.map_or("?".to_owned(), |bytes| Bytes(bytes).to_string());
         vec![
             bucket.id.clone(),
             bucket.created.clone(),
             bucket.global_aliases.join(","),
             local,
             items,
-            size,
+            size(bucket.totals.map(|totals| totals.stored_bytes)),
+            size(bucket.totals.map(|totals| totals.bytes)),
         ]
     });
 
@@ -317,7 +327,8 @@ async fn list(client: &Client) -> Result<Report, CliError> {
             "Global aliases",
             "Local aliases",
             "Items",
-            "Size",
+            "Stored bytes",
+            "Value bytes",
         ],
         rows,
     );
@@ -331,37 +342,21 @@ async fn list(client: &Client) -> Result<Report, CliError> {
 }
 
 fn show(bucket: &GetBucketInfoResponse) -> Report {
+    let exactly = |bytes: u64| format!("{} ({bytes} bytes)", Bytes(bytes));
     let head = fields(&[
         ("Bucket", bucket.id.clone()),
         ("Created", bucket.created.clone()),
         ("Global aliases", bucket.global_aliases.join(", ")),
         ("Partitions", bucket.partitions.to_string()),
         ("Items", bucket.objects.to_string()),
+        ("Value bytes", exactly(bucket.bytes)),
+        ("Stored bytes", exactly(bucket.stored_bytes)),
+        ("Tombstone bytes", exactly(bucket.tombstone_bytes)),
+        ("Outcome bytes", exactly(bucket.outcome_bytes)),
+        ("Max items", or_none(bucket.quotas.max_objects)),
         (
-            "Size",
-            format!("{} ({} bytes)", Bytes(bucket.bytes), bucket.bytes),
-        ),
-        (
-            "Quota used",
-            format!("{} items, {} bytes", bucket.objects, bucket.stored_bytes),
-        ),
-        (
-            "Beside the quota",
-            format!(
-                "{} of tombstones, {} of outcomes",
-                Bytes(bucket.tombstone_bytes),
-                Bytes(bucket.outcome_bytes)
-            ),
-        ),
-        ("Quota of items", or_none(bucket.quotas.max_objects)),
-        (
-            "Quota of size",
-            or_none(
-                bucket
-                    .quotas
-                    .max_size
-                    .map(|max| format!("{} ({max} bytes)", Bytes(max))),
-            ),
+            "Max stored bytes",
+            or_none(bucket.quotas.max_size.map(exactly)),
         ),
         ("CORS rules", bucket.cors_rules.len().to_string()),
     ]);

@@ -8,7 +8,7 @@ use troupe_admin::limits::BUCKETS_PER_REQUEST_MAX;
 use troupe_admin::model::{ListLargestPartitionsResponse, PartitionConflicts, PartitionSize};
 use troupe_admin::{BucketRead, BucketUsage, StoredData};
 use troupe_backup::{BackupError, BackupRequest, BackupService, ClusterAccess};
-use troupe_base::ids::BucketId;
+use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_control::{AccessKey, Control, Revocation};
 use troupe_quorum::ReadError;
@@ -17,7 +17,9 @@ use troupe_quorum::message::transaction::OutcomePool;
 use troupe_replication::Replicas;
 use troupe_replication::quota::QuotaScope;
 use troupe_shard::WriteError;
+use troupe_store::partition::PartitionState;
 use troupe_store::range::KeyRange;
+use troupe_store::totals::Growth;
 
 /// The delay between attempts.
 const RETRY: Duration = Duration::from_millis(200);
@@ -130,13 +132,7 @@ impl StoredData for ClusterData {
             let sizes = found
                 .largest
                 .into_iter()
-                .map(|(stored_bytes, partition_key, state)| PartitionSize {
-                    partition_key,
-                    entries: state.counters.entries,
-                    bytes: state.counters.bytes,
-                    tombstones: state.tombstones(),
-                    stored_bytes,
-                });
+                .filter_map(|(_, key, state)| partition_size(bucket, key, state));
             Ok(ListLargestPartitionsResponse {
                 partitions: sizes.collect(),
                 scanned: found.partitions,
@@ -167,6 +163,20 @@ impl StoredData for ClusterData {
     ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
         self.backups.call(request)
     }
+}
+
+/// `None` if a node has reported a key that no partition can have.
+fn partition_size(bucket: BucketId, key: String, state: PartitionState) -> Option<PartitionSize> {
+    let partition = Partition::new(bucket, PartitionKey::new(&key).ok()?);
+    let charged = Growth::of(&partition, PartitionState::default().to(state));
+    Some(PartitionSize {
+        partition_key: key,
+        entries: state.counters.entries,
+        bytes: state.counters.bytes,
+        tombstones: state.tombstones(),
+        stored_bytes: charged.bytes.unsigned_abs(),
+        tombstone_bytes: charged.tombstone_bytes.unsigned_abs(),
+    })
 }
 
 /// Right after the first layout, replicas may need a moment before they can be read.

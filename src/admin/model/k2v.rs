@@ -148,7 +148,7 @@ pub struct TopRow {
 /// The largest of the partitions that were scanned.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ListLargestPartitionsResponse {
-    /// At most 20 partitions, in descending order of their stored bytes.
+    /// At most 20 partitions, in descending order of `storedBytes` plus `tombstoneBytes`.
     pub partitions: Vec<PartitionSize>,
     /// How many partitions were scanned, in the order of their keys.
     pub scanned: u64,
@@ -168,6 +168,9 @@ pub struct PartitionSize {
     pub bytes: u64,
     /// Deleted items that are not collected yet.
     pub tombstones: u64,
-    /// What quotas charge for all items.
+    /// The keys, values and overhead of the entries: the partition's part of the bucket's
+    /// `storedBytes`.
     pub stored_bytes: u64,
+    /// The keys and overhead of the deleted items: its part of the bucket's `tombstoneBytes`.
+    pub tombstone_bytes: u64,
 }

@@ -9,9 +9,10 @@ use k2v_client::{KeyRange, PartitionCounts};
 use serde::Serialize;
 use std::cmp::Reverse;
 
-/// Count items, values and bytes, by partition and in all
+/// Count items, values and value bytes, by partition and in all
 ///
-/// The numbers come from the server's index, so no items are read.
+/// The numbers come from the server's index, so no items are read. Value bytes are the
+/// lengths of the values alone. Quotas limit stored bytes, which include keys and overhead.
 #[derive(Debug, Args)]
 pub(crate) struct Du {
     /// Only this partition
@@ -59,7 +60,7 @@ struct Total {
 }
 
 const COLUMNS: &[Column] = &[
-    Column::number("SIZE"),
+    Column::number("VALUE BYTES"),
     Column::number("ITEMS"),
     Column::number("VALUES"),
     Column::number("CONFLICTS"),

@@ -105,7 +105,7 @@ impl Row for PartitionCounts {
         Column::number("ITEMS"),
         Column::number("CONFLICTS"),
         Column::number("VALUES"),
-        Column::number("SIZE"),
+        Column::number("VALUE BYTES"),
     ];
 
     fn cells(&self) -> Vec<Cell> {

@@ -13,8 +13,8 @@ use crate::console::widgets::{
 };
 use crate::endpoint::READ_ITEMS;
 use crate::model::{
-    ApiBucketQuotas, GetBucketInfoResponse, ListLargestPartitionsResponse, MultiResponse, TopResp,
-    TopUser, UpdateBucketRequestBody,
+    ApiBucketQuotas, GetBucketInfoResponse, ListLargestPartitionsResponse, MultiResponse,
+    PartitionSize, TopResp, TopUser, UpdateBucketRequestBody,
 };
 use crate::{BucketUsage, CallFailure};
 use maud::{Markup, html};
@@ -46,9 +46,10 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let conflicts = totals.map_or("unknown".to_owned(), |totals| count(totals.conflicts));
     let body = html! {
         dl.stats {
-            (stat("Size", &size(bucket.bytes), &quota(bucket.stored_bytes, bucket.quotas.max_size, size)))
+            (stat("Stored bytes", &size(bucket.stored_bytes), &quota(bucket.stored_bytes, bucket.quotas.max_size, size)))
+            (stat("Value bytes", &size(bucket.bytes), &html! { "without keys and overhead" }))
+            (stat("Tombstone bytes", &size(bucket.tombstone_bytes), &html! { "beside the quota, as are " (size(bucket.outcome_bytes)) " of outcomes" }))
             (stat("Items", &count(bucket.objects), &quota(bucket.objects, bucket.quotas.max_objects, count)))
-            (stat("Beside the quota", &size(bucket.tombstone_bytes + bucket.outcome_bytes), &html! { "tombstones and outcomes" }))
             (stat("Partitions", &count(bucket.partitions), &html! { "that hold an item" }))
             (stat("Conflicts", &conflicts, &html! { "items with siblings" }))
         }
@@ -84,7 +85,7 @@ fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
         }
         @if visit.may("UpdateBucket") {
             (popup(visit, ("Quotas", ""), &url("/bucket/quotas", &id), &html! {
-                (field("Size at most", "size", &max_size.map(exact_size).unwrap_or_default(), "no limit, or 10 GB"))
+                (field("Stored bytes at most", "size", &max_size.map(exact_size).unwrap_or_default(), "no limit, or 10 GB"))
                 (field("Items at most", "items", &max_objects.map(|max| max.to_string()).unwrap_or_default(), "no limit"))
                 button.primary { "Set the quotas" }
             }))
@@ -137,18 +138,19 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
 
     let columns = [
         ("Partition", ""),
-        ("Items", "num"),
-        ("Deleted", "num"),
-        ("Stored", "num"),
+        ("Items", "num wide"),
+        ("Stored bytes", "num"),
+        ("Tombstone bytes", "num"),
     ];
+    let both = |row: &PartitionSize| row.stored_bytes.saturating_add(row.tombstone_bytes);
     let rows = found.partitions.iter().take(PARTITION_ROWS);
     let content = html! {
         (bounded_table(&columns, rows, (SIDE_LIST_BYTES_MAX, "troupe bucket largest"), |row| html! {
             tr {
-                td { (partition_link(visit, bucket, &row.partition_key)) (bar(row.stored_bytes, first.stored_bytes, Tone::Neutral)) }
-                td.num { (count(row.entries)) }
-                td.num { (count(row.tombstones)) }
+                td { (partition_link(visit, bucket, &row.partition_key)) (bar(both(row), both(first), Tone::Neutral)) }
+                td.num.wide { (count(row.entries)) }
                 td.num { (size(row.stored_bytes)) }
+                td.num { (size(row.tombstone_bytes)) }
             }
         }))
         @if !found.complete {

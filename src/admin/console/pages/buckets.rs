@@ -73,7 +73,7 @@ pub(super) async fn list(
     buckets.sort_by_cached_key(|bucket| {
         let totals = bucket.totals.unwrap_or_default();
         let weight = match order {
-            "size" => totals.bytes,
+            "stored bytes" => totals.stored_bytes,
             "items" => totals.entries,
             "conflicts" => totals.conflicts,
             _ => 0,
@@ -86,7 +86,8 @@ pub(super) async fn list(
 
     let columns = [
         ("Name", ""),
-        ("Size", "num"),
+        ("Stored bytes", "num"),
+        ("Value bytes", "num wide"),
         ("Items", "num"),
         ("Partitions", "num wide"),
         ("Conflicts", "num wide"),
@@ -98,7 +99,7 @@ pub(super) async fn list(
             (filter(&url(path, &[]), &[], &html! {
                 (field("Name or id", "q", visit.query.text("q"), "any"))
                 label { "Order" select name="order" {
-                    @for name in ["name", "size", "items", "conflicts"] { option value=(name) selected[name == order] { "by " (name) } }
+                    @for name in ["name", "stored bytes", "items", "conflicts"] { option value=(name) selected[name == order] { "by " (name) } }
                 } }
             }))
             div id="list" data-live {
@@ -118,12 +119,13 @@ fn row(visit: &Visit<'_>, bucket: &ListBucketsResponseItem, href: &str) -> Marku
         tr {
             td { a.name href=(href) { (cell(&display_name(&bucket.global_aliases, &bucket.id))) } }
             @if let Some(totals) = bucket.totals {
-                td.num { (size(totals.bytes)) }
+                td.num { (size(totals.stored_bytes)) }
+                td.num.wide { (size(totals.bytes)) }
                 td.num { @if totals.entries > 0 && visit.may(READ_ITEMS) { a href=(browse) { (count(totals.entries)) } } @else { (count(totals.entries)) } }
                 td.num.wide { (count(totals.partitions)) }
                 td.num.wide { (conflicts(totals.conflicts)) }
             } @else {
-                td.num.faint { "unknown" } td.num.faint { "unknown" } td.wide {} td.wide {}
+                td.num.faint { "unknown" } td.wide {} td.num.faint { "unknown" } td.wide {} td.wide {}
             }
             td.num.wide.faint { (when(&bucket.created)) }
         }
