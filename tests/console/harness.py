@@ -21,6 +21,7 @@ TIMEOUT_S = 90
 # Keys and values that try to become markup, to reorder the page, or to change on their way through a form.
 HOSTILE_KEYS = ["<img src=x onerror=alert(1)>", "مرحبا بالعالم", "invoice\u202efdp.exe", "a\r\nb\0\x1b[31m", " padded ", "..", "'\"$(x)&=#%41+"]
 HOSTILE_VALUE = b"</pre></textarea><script>alert(1)</script>"
+HOSTILE_FIELDS = ["<img src=x onerror=alert(1)>", '"><script>alert(1)</script>', "__proto__", "constructor", "a\u202eb", "", " Size", "a\0\n"]
 # Neither the systemd unit nor the image gives a node root's capabilities.
 UNPRIVILEGED = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.geteuid() == 0 else []
 

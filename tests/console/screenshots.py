@@ -1,11 +1,14 @@
 """Takes the pictures of docs/how-to/console.md, from a cluster of three nodes with some minutes of traffic.
 
     TROUPE_TEST_PROGRAM=target/dist/troupe python3 tests/console/screenshots.py docs/images [MINUTES]
+
+It needs Debian's pngquant and fonts-inter. With 0 minutes, it leaves the picture of the overview as it is.
 """
 
 import contextlib
 import json
 import random
+import subprocess
 import sys
 import time
 
@@ -29,6 +32,22 @@ def shop(cleanup):
     return nodes
 
 
+def place_orders(node):
+    """Records with a conflict and with ids that a double would round, and one value that is not JSON."""
+    orders = [
+        ("1041", "Ann Okafor", "shipped", 42.5, ["tea", "honey"]),
+        ("1042", "Bruno Keller", "shipped", 18.9, ["coffee"]),
+        ("1043", "Chloé Martin", "paid", 127.35, ["kettle", "tea"]),
+        ("1043", "Chloé Martin", "cancelled", 127.35, ["kettle", "tea"]),
+        ("1044", "Dev Patel", "paid", 9.99, ["filters"]),
+        ("1045", "Emi Tanaka", "open", 64.2, ["grinder"]),
+    ]
+    for number, customer, status, total, items in orders:
+        order = {"customer": customer, "status": status, "total": total, "items": items, "payment": 9007199254740993 + 7919 * int(number) ** 4}
+        node.put("shop", [("orders/2026/12", number, json.dumps(order, ensure_ascii=False).encode())])
+    node.put("shop", [("orders/2026/12", "note", b"Closed from 24 to 26 December")])
+
+
 def make_traffic(node, minutes):
     for _ in range(minutes):
         for _ in range(count := random.randint(20, 60)):
@@ -36,15 +55,29 @@ def make_traffic(node, minutes):
             time.sleep(60 / count)
 
 
+def save(page, path):
+    """A picture with a palette, which takes a third of the bytes."""
+    subprocess.run(["pngquant", "--nofs", "--force", "--output", path, "-"], input=page.screenshot(), check=True)
+
+
 if __name__ == "__main__":
     with contextlib.ExitStack() as stack:
         node, _, lost = shop(stack.callback)
-        make_traffic(node, int(sys.argv[2]) if len(sys.argv) > 2 else 5)
-        lost.kill()
-        until(lambda: node.admin("GetClusterStatus")["findings"], "the lost node is noticed")
-        page = chromium.signed_in(chromium.launch(stack.callback).new_context(viewport={"width": 1200, "height": 900}), node)
-        page.screenshot(path=f"{sys.argv[1]}/console-overview.png")
+        page = chromium.signed_in(chromium.launch(stack.callback).new_context(viewport={"width": 1200, "height": 592}), node)
+        place_orders(node)
+        page.goto(node.origin + page_path("/browse", bucket="shop", pk="orders/2026/12"))
+        save(page, f"{sys.argv[1]}/console-browse.png")
+
         page.emulate_media(color_scheme="dark")
-        page.set_viewport_size({"width": 1200, "height": 580})
         page.goto(node.origin + page_path("/item", bucket="shop", pk="carts", sk="ann"))
-        page.screenshot(path=f"{sys.argv[1]}/console-item.png")
+        save(page, f"{sys.argv[1]}/console-item.png")
+
+        minutes = int(sys.argv[2]) if len(sys.argv) > 2 else 5
+        if minutes:
+            make_traffic(node, minutes)
+            lost.kill()
+            until(lambda: node.admin("GetClusterStatus")["findings"], "the lost node is noticed")
+            page.emulate_media(color_scheme="light")
+            page.set_viewport_size({"width": 1200, "height": 900})
+            page.goto(node.origin + page_path(""))
+            save(page, f"{sys.argv[1]}/console-overview.png")

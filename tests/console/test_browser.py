@@ -1,5 +1,6 @@
 """The console in Chromium, with and without its script. Elements are found by role and name, as a screen reader finds them."""
 
+import json
 import os
 import re
 import subprocess
@@ -7,7 +8,7 @@ import unittest
 
 import chromium
 from axe_playwright_python.sync_playwright import Axe
-from harness import HOSTILE_KEYS, HOSTILE_VALUE, Node, connected_nodes, page_path, until
+from harness import HOSTILE_FIELDS, HOSTILE_KEYS, HOSTILE_VALUE, Node, connected_nodes, page_path, until
 from playwright.sync_api import expect
 
 
@@ -59,6 +60,11 @@ class InBrowser(unittest.TestCase):
 
     def sees(self, text):
         expect(self.page.get_by_role("main")).to_contain_text(text)
+
+    def table(self):
+        """The texts of the cells, row by row, with the headings."""
+        rows = self.page.get_by_role("row").evaluate_all("rows => rows.map(row => [...row.cells].map(cell => cell.innerText))")
+        return [[" ".join(cell.split()) for cell in row] for row in rows]
 
 
 class WithScript(InBrowser):
@@ -159,6 +165,86 @@ class WithoutScript(WithScript):
     has_script = False
 
 
+class Browsing(InBrowser):
+    def setUp(self):
+        self.sign_in(node)
+        self.name = self._testMethodName[5:40].replace("_", "-").strip("-")
+
+    def test_fields_are_columns_and_nothing_odd_is_hidden_or_rounded(self):
+        long = "123456789012345678901234567890123456789012345678901234567890.10"
+        values = [
+            ("a", b'{"what": "tea", "cents": 9007199254740993}'),
+            ("b", b'{"cents": %s, "what": "7"}' % long.encode()),
+            ("c", b'{"what": "phone", "cents": 1}'),
+            ("c", b'{"what": "laptop", "cents": 2}'),
+            ("d", b'{"what": [1.0, null], "cents": 1, "cents": 1e999}'),
+            ("e", b'{"what": "cut'),
+            ("f", b"\xff\0"),
+            ("g", b"{}"),
+            ("h", b'{"what": "kept"}'),
+            ("h", None),
+        ]
+        for key, value in values:
+            node.put("dev", [(self.name, key, value)])
+        self.visit("/browse", bucket="dev", pk=self.name)
+        expected = [
+            ["Sort key", "what", "cents"],
+            ["a", "tea", "9007199254740993"],
+            ["b", '"7"', long],
+            ["c 2 siblings", "phone", "1"],
+            ["laptop", "2"],
+            ["d", "[1.0, null]", "1 1e999 field occurs 2 times"],
+            ["e", '{"what": "cut'],
+            ["f", "ff 00"],
+            ["g", "{}"],
+            ["h 2 siblings", "kept", ""],
+            ["deleted"],
+        ]
+        self.assertEqual([row[:-1] for row in self.table()], expected)
+        is_clipped = "data => data.scrollWidth > data.clientWidth || data.offsetWidth > data.parentElement.clientWidth"
+        self.assertFalse(self.page.get_by_text(long).evaluate(is_clipped))
+
+        self.follow("Raw")
+        self.assertEqual([row[-2] for row in self.table()[:6]], ["Value", *(value.decode() for _, value in values[:5])])
+        self.fill("Prefix", "a")
+        with self.page.expect_navigation(url="**prefix=a&start=*"):
+            self.page.get_by_role("textbox", name="Prefix").press("Enter")
+        self.assertEqual([row[:-1] for row in self.table()], [["Sort key", "Value"], ["a", values[0][1].decode()]])
+        self.follow("Columns")
+        self.assertEqual([row[:-1] for row in self.table()], expected[:2])
+
+    def test_hostile_field_names_are_only_headings_and_their_number_is_bounded(self):
+        hostile = {name: HOSTILE_VALUE.decode() for name in HOSTILE_FIELDS}
+        crowded = {"x" * 1000: 0} | {f"f{number}": number for number in range(5000)}
+        node.put("dev", [(self.name, key, json.dumps(value).encode()) for key, value in [("a", crowded), ("b", hostile), ("c", hostile)]])
+        self.visit("/browse", bucket="dev", pk=self.name)
+        headings, first, second, _ = self.table()
+        shown = [*HOSTILE_FIELDS[:4], r"a\u{202e}b", "no name", "␣Size", r"a\0\n"]
+        self.assertEqual(headings, ["Sort key", "f0", "f1", "f2", "f3", *shown, "Size"])
+        self.assertEqual(first[:5], ["a", "0 4,997 more fields", "1", "2", "3"])
+        self.assertEqual(second[5:-1], list(hostile.values()))
+
+    def test_partition_keys_fold_at_slashes_and_lead_back_up(self):
+        node.bucket(self.name)
+        hostile = HOSTILE_KEYS[0]
+        keys = ["g", "g/", "g//x", f"g/{hostile}/ann", f"g/{hostile}/bob", "g/a\r\n/x", "g0"]
+        node.put(self.name, [(key, "s", b"v") for key in keys])
+        listed = lambda: [row[:3] for row in self.table()[1:]]
+        self.visit("/browse", bucket=self.name)
+        self.assertEqual(listed(), [["g", "", "1"], ["g/", "5", "5"], ["g0", "", "1"]])
+        self.follow("g/")
+        inside = [["g/", "", "1"], ["/", "1", "1"], [f"{hostile}/", "2", "2"], [r"a\r\n/", "1", "1"]]
+        self.assertEqual(listed(), inside)
+        self.follow(f"{hostile}/")
+        self.follow("bob")
+        expect(self.page.get_by_role("heading", level=1)).to_have_text(f"g/{hostile}/bob")
+        self.follow("g")
+        self.assertEqual(listed(), inside)
+        self.page.locator("tbody a").last.click()
+        self.follow("x")
+        self.assertEqual(listed(), [["s", "v", "1 B"]])
+
+
 class Script(InBrowser):
     def setUp(self):
         self.sign_in(node)
@@ -174,6 +260,15 @@ class Script(InBrowser):
         node.put("dev", [("live", "peach", b"orange"), ("live", "plum", b"blue")])
         expect(self.page.locator("tbody tr")).to_have_text([re.compile("peach"), re.compile("pear")])
         self.assertTrue(self.page.evaluate("window.isSamePage"))
+
+    def test_a_change_leaves_the_columns_where_they_were_scrolled_to(self):
+        record = lambda text: json.dumps({f"field {number}": text for number in range(12)}).encode()
+        node.put("dev", [("scrolled", "a", record("a text that needs some room"))])
+        self.visit("/browse", bucket="dev", pk="scrolled")
+        self.page.locator(".scrolls").evaluate("table => table.scrollTo({ left: 200 })")
+        node.put("dev", [("scrolled", "b", record("new"))])
+        self.sees("new")
+        self.assertEqual(self.page.locator(".scrolls").evaluate("table => table.scrollLeft"), 200)
 
     def test_the_keyboard_suffices_and_a_refused_form_keeps_its_input(self):
         self.visit("/buckets")
@@ -201,9 +296,11 @@ class Script(InBrowser):
     def test_every_page_is_accessible_and_fits_a_phone(self):
         bucket = node.bucket("shown")
         node.put("shown", [("p", key, HOSTILE_VALUE) for key in HOSTILE_KEYS] + [("p", "s", b'{"a":[1,"b"]}'), ("p", "s", b"\0")])
+        node.put("shown", [("p", "t", json.dumps(dict.fromkeys(HOSTILE_FIELDS, 10**70)).encode()), ("f/g/h", "s", b"")])
         node.k2v("POST", "shown", [], key=(node.key[0], "wrong"))
         pages = [(path, {}) for path in ["", "/layout", "/buckets", "/keys", "/activity", "/login"]]
         pages += [("/bucket", dict(id=bucket)), ("/key", dict(id=node.key[0])), ("/browse", dict(bucket="shown", pk="p"))]
+        pages += [("/browse", dict(bucket="shown", prefix="f/"))]
         for path, query in [*pages, ("/item", dict(bucket="shown", pk="p", sk="s", edit="new"))]:
             self.visit(path, **query)
             for scheme, width in [("light", 1440), ("dark", 360)]:

@@ -263,6 +263,37 @@ class Contents(unittest.TestCase):
         for text in [operator.get(page_path("/bucket", id=bucket)).text, node.command("bucket", "largest", "sizes")]:
             self.assertEqual(re.findall(r"[> ](p\d+)\b", text)[:3], ["p39", "p38", "p37"])
 
+    def test_each_size_has_one_name_and_the_partitions_add_up_to_their_bucket(self):
+        bucket = node.bucket("named")
+        node.put("named", [("p", "kept", b"x" * 30), ("p", "deleted", None), ("q", "kept", b"x" * 5)])
+        of_p = {"Value bytes": 30, "Stored bytes": 1 + 4 + 30 + 64, "Tombstone bytes": 1 + 7 + 64}
+        of_bucket = {"Value bytes": 35, "Stored bytes": 99 + 74, "Tombstone bytes": 72}
+
+        partitions = json.loads(node.command("bucket", "largest", "named", "-o", "json"))["partitions"]
+        for field, name in [("bytes", "Value bytes"), ("storedBytes", "Stored bytes"), ("tombstoneBytes", "Tombstone bytes")]:
+            self.assertEqual(sum(partition[field] for partition in partitions), of_bucket[name])
+            self.assertEqual(node.admin("GetBucketInfo", id=bucket)[field], of_bucket[name])
+            self.assertRegex(node.command("bucket", "info", "named"), rf"{name}: +{of_bucket[name]} B")
+
+        headings, first, _ = (re.split("  +", line.strip()) for line in node.command("bucket", "largest", "named").splitlines())
+        self.assertLessEqual({(name, f"{size} B") for name, size in of_p.items()}, set(zip(headings, first)))
+        page = re.sub("(<[^>]*>)+", "|", operator.get(page_path("/bucket", id=bucket)).text)
+        for expected in ["|Stored bytes|173 B|", "|Value bytes|35 B|", "|Tombstone bytes|72 B|", "|Stored bytes|Tombstone bytes|p|1|99 B|72 B|"]:
+            self.assertIn(expected, page)
+
+    def test_the_pages_of_folders_have_every_one_once_and_pass_over_large_ones(self):
+        node.bucket("folders")
+        sizes = {f"{number:03}": 401 if number % 40 == 0 else 3 for number in range(110)}
+        node.put("folders", [(f"g/{name}/{number}", "s", b"v") for name, size in sizes.items() for number in range(size)])
+        expected = [(name, "≥ 400" if size > 400 else "3") for name, size in sizes.items()]
+        for options, order in [({}, expected), ({"reverse": 1}, expected[::-1])]:
+            path, listed = page_path("/browse", bucket="folders", prefix="g/", **options), []
+            while path:
+                page = operator.get(path)
+                listed += re.findall(r"<bdi>(\d{3})/</bdi></a></td><td[^>]*>([^<]*)", page.text)
+                path = page.link("Next")
+            self.assertEqual(listed, order)
+
     def test_the_pages_of_a_listing_have_every_key_once(self):
         keys = [f"{number:04}" + "é" * (number % 3 * 250) for number in range(130)]
         node.put("dev", [("paged", key, b"v") for key in keys])
@@ -312,10 +343,14 @@ class Contents(unittest.TestCase):
         crowded.put("heavy", [(long, f"{long}{number}", b"<" * 500) for number in range(60)] + [(f"{long}{number}", "s", b"v") for number in range(60)])
         crowded.put("heavy", [("large", "json", b"[" + b"[1]," * 200_000 + b"1]")] + [("keys", key, HOSTILE_VALUE) for key in HOSTILE_KEYS])
         crowded.put("heavy", [(long, long, b"\x01" * 5000 + b"%d" % number) for number in range(9)])
+        repeated = ",".join(f'"{"<" * 60}{number % 20}":"{"<" * 300}"' for number in range(80))
+        for sibling in range(5):
+            crowded.put("heavy", [(pk, f"{long}{number}", f'{{{repeated},"n":{sibling}}}'.encode()) for pk in ["records", "\x01/" * 500] for number in range(3)])
         session = Session(crowded)
         pages = [page_path(path) for path in ["", "/layout", "/buckets", "/browse", "/keys", "/activity"]]
         pages += [page_path("/bucket", id=bucket), page_path("/key", id=crowded.key[0]), page_path("/browse", bucket="heavy")]
-        pages += [page_path("/browse", bucket="heavy", pk=pk) for pk in ["siblings", "large", "keys", long]]
+        pages += [page_path("/browse", bucket="heavy", pk=pk) for pk in ["siblings", "large", "keys", long, "records", "\x01/" * 500]]
+        pages += [session.get(pages[-1]).link("Next"), page_path("/browse", bucket="heavy", prefix="\x01/" * 499)]
         pages += [page_path("/item", bucket="heavy", pk=pk, sk=sk) for pk, sk in [("siblings", "s"), ("large", "json"), (long, long)]]
         crowded.put("heavy", [(long, "edited", b"x" * 40_000), ("large", "edited", b"x" * 54_000)])
         for pk, sk in [("siblings", "s"), ("large", "json"), (long, long), (long, "edited"), ("large", "edited")]:

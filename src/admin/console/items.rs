@@ -2,7 +2,7 @@
 //! takes the place of the access key, and a listing scans a bounded part of the store. The caller
 //! has checked the permission.
 
-use super::limits::{ITEMS_BYTES_MAX, SCANNED_PAGES_MAX};
+use super::limits::{INDEX_READ_ROWS_MAX, ITEMS_BYTES_MAX, SCANNED_PAGES_MAX};
 use actix_web::HttpResponse;
 use std::hash::{Hash, Hasher};
 use troupe_base::ids::{BucketId, ItemKey, Partition, SortKey};
@@ -22,6 +22,7 @@ use troupe_quorum::subscription::QuorumSubscription;
 use troupe_replication::Replicas;
 use troupe_shard::{Condition, Watched};
 use troupe_store::partition::PartitionCounters;
+use troupe_store::range::KeyRange;
 
 /// The items of all buckets.
 #[derive(Clone)]
@@ -97,14 +98,16 @@ impl ConsoleItems {
             .ok_or(ApiError::NoSuchBucket)
     }
 
-    /// ReadIndex. `listing` must have a limit.
+    /// ReadIndex, for the first [`INDEX_READ_ROWS_MAX`] partitions of a range.
     pub(super) async fn partitions(
         &self,
         bucket: BucketId,
-        listing: &Listing,
+        range: KeyRange,
     ) -> Result<ListingPage<PartitionCounters>, ApiError> {
         self.admit(bucket)?;
-        let mut index = self.replicas.index(bucket, listing.range()?, listing.limit);
+        let mut index = self
+            .replicas
+            .index(bucket, range, Some(INDEX_READ_ROWS_MAX));
         let mut rows = Vec::new();
         loop {
             match index.next().await? {
@@ -122,7 +125,7 @@ impl ConsoleItems {
         partition: &Partition,
         listing: &Listing,
         with_tombstones: bool,
-        summary: impl Fn(&Item<'_>) -> Option<T> + Sync,
+        summary: impl Fn(&str, &Item<'_>) -> Option<T> + Sync,
     ) -> Result<ListingPage<T>, ApiError> {
         self.admit(partition.bucket)?;
         let filter = ItemFilter {
@@ -145,7 +148,7 @@ impl ConsoleItems {
                         page.next.get_or_insert_with(|| sort_key.to_owned());
                     } else {
                         page.rows
-                            .extend(summary(item).map(|row| (sort_key.to_owned(), row)));
+                            .extend(summary(sort_key, item).map(|row| (sort_key.to_owned(), row)));
                     }
                 };
                 let limits = PageLimits {

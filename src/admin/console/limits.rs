@@ -50,6 +50,32 @@ pub(super) const SNIPPETS_BYTES_MAX: usize = 12_000;
 /// Siblings on one page of an item. A link leads to the next page.
 pub(super) const SIBLINGS_MAX: usize = 24;
 
+/// Siblings of one item in a list. The item's own page has the others.
+pub(super) const LISTED_SIBLINGS_MAX: usize = 4;
+
+/// Fields that a list shows as columns. A row says how many more its object has.
+pub(super) const COLUMNS_MAX: usize = 12;
+
+/// Fields of one object that can become columns: its first ones. Further ones are only counted.
+pub(super) const RECORD_FIELDS_MAX: usize = 32;
+
+/// Bytes of a name that can head a column. A field with a longer one is only counted.
+pub(super) const FIELD_NAME_BYTES_MAX: usize = 64;
+
+/// Values that a cell shows of a field that its object repeats. It says how many there are.
+pub(super) const REPEATS_MAX: usize = 3;
+
+/// Reads of a bucket's index for one page of its folders. At the limit, the page ends with a link
+/// to the rest.
+pub(super) const INDEX_READS_MAX: usize = 16;
+
+/// Partitions of one such read, which is less than a replica returns at once. Of a folder with
+/// more, only these are counted.
+pub(super) const INDEX_READ_ROWS_MAX: u64 = 400;
+
+/// Folders above a page that get a link: the nearest ones.
+pub(super) const FOLDER_LINKS_MAX: usize = 4;
+
 /// Levels by which JSON is indented. Deeper levels are not indented further.
 pub(super) const INDENT_LEVELS_MAX: usize = 16;
 

@@ -10,10 +10,12 @@
 //! replaces parts of them.
 
 mod fields;
+mod folders;
 mod frame;
 mod items;
 mod limits;
 mod pages;
+mod record;
 mod session;
 mod stored_text;
 mod visit;

@@ -277,7 +277,7 @@ impl Clipped {
 }
 
 /// The length of the first token of valid JSON.
-fn token_length(json: &str) -> usize {
+pub(super) fn token_length(json: &str) -> usize {
     let is_punctuation = |c: char| "{}[],:".contains(c);
     if json.starts_with(is_punctuation) {
         return 1;

@@ -106,8 +106,8 @@ pub(super) fn copyable(text: &str) -> Markup {
     html! { div.copyable { pre { (text) } } }
 }
 
-/// Renders at most `rows_max` rows, until they fill `bytes_max`. Also returns the first row that
-/// was left out.
+/// Renders at most `rows_max` rows: the first one, and as many more as fit into `bytes_max`. Also
+/// returns the first row that was left out.
 pub(super) fn fit<T>(
     rows: impl IntoIterator<Item = T>,
     (rows_max, bytes_max): (usize, usize),
@@ -115,10 +115,12 @@ pub(super) fn fit<T>(
 ) -> (Markup, Option<T>) {
     let mut markup = String::new();
     for (at, row) in rows.into_iter().enumerate() {
-        if at == rows_max || markup.len() >= bytes_max {
+        let rendered = render(&row).0;
+        let overflows = at > 0 && markup.len() + rendered.len() > bytes_max;
+        if at == rows_max || overflows {
             return (PreEscaped(markup), Some(row));
         }
-        markup.push_str(&render(&row).0);
+        markup.push_str(&rendered);
     }
     (PreEscaped(markup), None)
 }

@@ -34,8 +34,10 @@ function replaceLiveParts(page, isForced) {
     const focused = part.contains(document.activeElement) ? document.activeElement.outerHTML : null;
     const oldRows = new Set([...part.querySelectorAll("tbody tr")].map((row) => row.textContent));
     served.set(fresh.id, fresh.innerHTML);
+    const left = part.querySelector(".scrolls")?.scrollLeft;
     part.replaceChildren(...fresh.childNodes);
     [...part.querySelectorAll("a, summary, pre")].find((candidate) => candidate.outerHTML === focused)?.focus();
+    part.querySelector(".scrolls")?.scrollTo({ left });
     if (!isForced && /^\d/.test(main.dataset.updates)) {
       for (const row of part.querySelectorAll("tbody tr")) row.classList.toggle("changed", !oldRows.has(row.textContent));
     }

@@ -1,54 +1,45 @@
-//! The partitions of a bucket and the items of a partition. A page reads only its own rows, however
-//! many there are.
+//! The folders and partitions of a bucket, and the items of a partition. A page makes a bounded
+//! number of reads, however many there are.
 
 use super::buckets::{self, address, conflicts};
 use super::changes::read_when_changed;
+use super::item_table::{ItemSummary, item_rows, item_table};
 use super::queue;
 use super::snippets;
 use crate::CallFailure;
 use crate::console::fields::url;
+use crate::console::folders::{FoldLimits, FoldedRow, RowKind, fold};
 use crate::console::frame::{Page, Updates};
 use crate::console::items::ListingPage;
-use crate::console::limits::{CELL_BYTES_MAX, LIST_BYTES_MAX, ROWS_MAX};
-use crate::console::stored_text::{cell, preview};
-use crate::console::visit::Visit;
-use crate::console::widgets::{
-    Column, Tone, badge, checkbox, count, empty, field, filter, fit, pager, size, table, when,
+use crate::console::limits::{
+    CELL_BYTES_MAX, FOLDER_LINKS_MAX, INDEX_READS_MAX, LIST_BYTES_MAX, ROWS_MAX,
 };
-use crate::dates::rfc3339;
+use crate::console::record;
+use crate::console::stored_text::cell;
+use crate::console::visit::Visit;
+use crate::console::widgets::{checkbox, count, empty, field, filter, fit, pager, size, table};
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
 use maud::{Markup, html};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_causality::Item;
 use troupe_gateway::http::ApiError;
 use troupe_gateway::http::k2v::Listing;
-use troupe_quorum::message::transaction::JobKey;
+use troupe_store::range::KeyRange;
 
-/// The fields of the query that select rows, besides `start`.
+/// The fields of the query that say what a page lists, and how.
 const SELECTION: &[&str] = &[
     "bucket",
     "pk",
     "prefix",
+    "start",
     "end",
+    "resume",
     "reverse",
     "conflicts",
     "deleted",
     "dead",
+    "raw",
 ];
-
-/// Begins the sort key of the item in which a device's `LocalCopy` notes its last batch.
-const RECEIPT_PREFIX: &str = "~copy/";
-
-/// What a list shows of an item.
-#[derive(Hash)]
-struct ItemSummary {
-    /// The beginning of its first value; `None` if it is deleted.
-    beginning: Option<Vec<u8>>,
-    siblings: usize,
-    bytes: usize,
-    /// When its first value expires, in milliseconds since 1970.
-    expires: Option<u64>,
-}
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let items = visit.items(READ_ITEMS)?;
@@ -69,6 +60,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     // The last of them is this page itself.
     let mut parents = parents(visit);
     parents.pop();
+    parents.extend(folder_links(visit, visit.query.text("pk")));
     Ok(Page {
         section: "Browse",
         title: title.to_owned(),
@@ -93,6 +85,31 @@ pub(super) fn parents(visit: &Visit<'_>) -> Vec<(String, String)> {
     .into_iter()
     .chain(partition)
     .collect()
+}
+
+/// The titles and URLs of the nearest folders that hold `key`, the outermost first. A long folder
+/// gets none, because its URL would fill the page.
+fn folder_links(visit: &Visit<'_>, key: &str) -> Vec<(String, String)> {
+    let slashes = key.rmatch_indices('/').map(|(at, _)| at);
+    let link = |slash: usize| {
+        let name = key[..slash].rsplit('/').next().unwrap_or_default();
+        let title = if name.is_empty() { "(empty)" } else { name };
+        (title.to_owned(), folder_url(visit, &key[..=slash]))
+    };
+
+    let mut links: Vec<_> = slashes
+        .filter(|slash| *slash < CELL_BYTES_MAX)
+        .take(FOLDER_LINKS_MAX)
+        .map(link)
+        .collect();
+    links.reverse();
+    links
+}
+
+fn folder_url(visit: &Visit<'_>, folder: &str) -> String {
+    visit
+        .query
+        .url("/browse", &["bucket"], &[("prefix", folder)])
 }
 
 async fn choose_bucket(visit: &Visit<'_>) -> Result<Page, CallFailure> {
@@ -123,34 +140,77 @@ fn listing(visit: &Visit<'_>) -> Listing {
 }
 
 async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Markup, CallFailure> {
-    let name = visit.query.text("bucket");
-    let listing = listing(visit);
-    let page = visit
-        .items(READ_ITEMS)?
-        .partitions(bucket, &listing)
-        .await?;
+    let items = visit.items(READ_ITEMS)?;
+    let prefix = visit.query.text("prefix");
+    let range = listing(visit).range().map_err(ApiError::from)?;
+    let limits = FoldLimits {
+        rows_max: ROWS_MAX,
+        reads_max: INDEX_READS_MAX,
+    };
+    let read = async |range: KeyRange| items.partitions(bucket, range).await;
+    let page = fold(prefix, range, limits, read).await?;
     // The token may have been revoked while the read waited.
     visit.api.require(READ_ITEMS)?;
 
     let columns = [
         ("Partition key", ""),
+        ("Partitions", "num wide"),
         ("Items", "num"),
         ("Conflicts", "num wide"),
-        ("Size", "num"),
+        ("Value bytes", "num"),
     ];
-    let rows = rows(visit, &columns, page, |key, counters| {
-        html! {
-            tr {
-                td { a.key href=(url("/browse", &[("bucket", name), ("pk", key)])) { (cell(key)) } }
-                td.num { (count(counters.entries)) }
-                td.num.wide { (conflicts(counters.conflicts)) }
-                td.num { (size(counters.bytes)) }
+    let rows = rows(
+        visit,
+        page,
+        |_, row| folded_row(visit, row),
+        |rows| table(&columns, rows),
+    );
+
+    let folders = folder_links(visit, prefix);
+    Ok(html! {
+        section.card {
+            (range_filter(visit, &html! {}, &html! {}))
+            div id="list" data-live {
+                @if !folders.is_empty() {
+                    nav.parents aria-label="Folders" {
+                        a href=(folder_url(visit, "")) { "All partitions" }
+                        @for (title, href) in &folders { a href=(href) { (cell(title)) } }
+                    }
+                }
+                (rows)
             }
         }
-    });
-    Ok(
-        html! { section.card { (range_filter(visit, &html! {}, &html! {})) div id="list" data-live { (rows) } } },
-    )
+    })
+}
+
+fn folded_row(visit: &Visit<'_>, row: &FoldedRow) -> Markup {
+    let is_folder = row.kind != RowKind::Partition;
+    let href = if is_folder {
+        folder_url(visit, &row.name)
+    } else {
+        visit
+            .query
+            .url("/browse", &["bucket"], &[("pk", &row.name)])
+    };
+
+    // Without the folder that all rows share, a cell has room for the part in which they differ.
+    let shared = visit.query.text("prefix").rfind('/').map_or(0, |at| at + 1);
+    let name = row.name.get(shared..).filter(|rest| !rest.is_empty());
+    let at_least = if row.kind == RowKind::LargeFolder {
+        "≥ "
+    } else {
+        ""
+    };
+
+    html! {
+        tr {
+            td { a.key.folder[is_folder].partition[!is_folder] href=(href) { (cell(name.unwrap_or(&row.name))) } }
+            td.num.wide { @if is_folder { (at_least) (count(row.partitions)) } }
+            td.num { (at_least) (count(row.counters.entries)) }
+            td.num.wide { (at_least) (conflicts(row.counters.conflicts)) }
+            td.num { (at_least) (size(row.counters.bytes)) }
+        }
+    }
 }
 
 async fn partition(
@@ -163,8 +223,10 @@ async fn partition(
     let query = &visit.query;
     let conflicts_only = query.has("conflicts");
     let with_deleted = query.has("deleted");
-    let summary =
-        |item: &Item<'_>| Some(summarise(item)).filter(|item| item.siblings > 1 || !conflicts_only);
+    let summary = |sort_key: &str, item: &Item<'_>| {
+        let is_wanted = !conflicts_only || item.values().len() > 1;
+        is_wanted.then(|| ItemSummary::of(sort_key, item))
+    };
 
     let read = async || {
         Ok(visit
@@ -176,23 +238,7 @@ async fn partition(
         read_when_changed(visit, (&partition, query.get("prefix")), read).await?;
     let jobs = queue::summary(visit, &partition).await?;
 
-    let columns = [("Sort key", "third"), ("Value", ""), ("Size", "num wide")];
-    let rows = rows(visit, &columns, page, |key, item| {
-        let href = query.url("/item", &["bucket", "pk"], &[("sk", key)]);
-        html! {
-            tr {
-                td { @if let Some(job) = JobKey::parse(key) { (queue::label(&job, &href)) } @else { a.key href=(href) { (cell(key)) } } }
-                td.preview {
-                    @if key.starts_with(RECEIPT_PREFIX) { (badge(Tone::Neutral, "receipt of a local copy")) " " }
-                    @if item.siblings > 1 { (badge(Tone::Warning, &format!("{} siblings", item.siblings))) " " }
-                    @if let Some(unix_ms) = item.expires { span.badge.neutral { "expires " (when(&rfc3339(unix_ms))) } " " }
-                    @if let Some(bytes) = &item.beginning { (preview(bytes)) } @else { (badge(Tone::Bad, "deleted")) }
-                }
-                td.num.wide { (size(item.bytes as u64)) }
-            }
-        }
-    });
-
+    let rows = item_list(visit, page);
     let options = html! { (checkbox("Conflicts only", "conflicts", conflicts_only)) (checkbox("Deleted too", "deleted", with_deleted)) };
     let dead_letters = html! { @if jobs.is_some() { (field("Dead letters", "dead", query.text("dead"), "partition key")) } };
     let body = html! {
@@ -212,19 +258,25 @@ async fn partition(
     ))
 }
 
-fn summarise(item: &Item<'_>) -> ItemSummary {
-    let values = item.values();
-    let live = || values.iter().filter_map(|value| value.bytes());
-    ItemSummary {
-        beginning: live()
-            .next()
-            .map(|bytes| bytes[..bytes.len().min(CELL_BYTES_MAX + 4)].to_vec()),
-        siblings: values.len(),
-        bytes: live().map(<[u8]>::len).sum(),
-        expires: values
-            .iter()
-            .filter_map(|value| Some(value.expiry()?.unix_ms()))
-            .min(),
+/// A page of items, with the switch between columns and raw values if it has JSON objects.
+fn item_list(visit: &Visit<'_>, page: ListingPage<ItemSummary>) -> Markup {
+    let query = &visit.query;
+    let fields = record::columns(page.rows.iter().flat_map(|(_, item)| item.records()));
+    let is_raw = query.has("raw");
+    let columns = if is_raw { &[] } else { fields.as_slice() };
+
+    let render = |key: &str, item: &ItemSummary| {
+        let href = query.url("/item", &["bucket", "pk"], &[("sk", key)]);
+        item_rows(columns, (key, &href), item)
+    };
+    html! {
+        @if !fields.is_empty() {
+            nav.tabs aria-label="Format" {
+                a href=(query.url("/browse", SELECTION, &[("raw", "")])) aria-current=[(!is_raw).then_some("true")] { "Columns" }
+                a href=(query.url("/browse", SELECTION, &[("raw", "1")])) aria-current=[is_raw.then_some("true")] { "Raw" }
+            }
+        }
+        (rows(visit, page, render, |rows| item_table(columns, rows)))
     }
 }
 
@@ -246,7 +298,11 @@ fn range_filter(visit: &Visit<'_>, more_fields: &Markup, options: &Markup) -> Ma
     };
     filter(
         &url("/browse", &[]),
-        &[("bucket", query.text("bucket")), key],
+        &[
+            ("bucket", query.text("bucket")),
+            key,
+            ("raw", query.text("raw")),
+        ],
         &fields,
     )
 }
@@ -254,29 +310,23 @@ fn range_filter(visit: &Visit<'_>, more_fields: &Markup, options: &Markup) -> Ma
 /// The table of a page, and the links to the next one and the first.
 fn rows<T>(
     visit: &Visit<'_>,
-    columns: &[Column<'_>],
     page: ListingPage<T>,
     render: impl Fn(&str, &T) -> Markup,
+    into_table: impl Fn(&Markup) -> Markup,
 ) -> Markup {
     let is_empty = page.rows.is_empty();
     let (markup, left_out) = fit(page.rows, (ROWS_MAX, LIST_BYTES_MAX), |(key, row)| {
         render(key, row)
     });
 
-    let link = |resume: &str| {
-        visit.query.url(
-            "/browse",
-            SELECTION,
-            &[("start", visit.query.text("start")), ("resume", resume)],
-        )
-    };
+    let link = |resume: &str| visit.query.url("/browse", SELECTION, &[("resume", resume)]);
     let next = left_out
         .map(|(key, _)| key)
         .or(page.next)
         .map(|key| link(&key));
 
     html! {
-        @if !is_empty { (table(columns, &markup)) }
+        @if !is_empty { (into_table(&markup)) }
         @else if next.is_some() { (empty("Nothing so far", "No item matches in this part of the range. The next page continues the search.")) }
         @else { (empty("Nothing here", "No item is in this range.")) }
         (pager("", visit.query.has("resume").then(|| ("First", link(""))), next))

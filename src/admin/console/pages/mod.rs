@@ -7,6 +7,7 @@ mod buckets;
 mod changes;
 mod grants;
 mod item;
+mod item_table;
 mod keys;
 mod layout;
 mod overview;

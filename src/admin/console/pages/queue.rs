@@ -73,7 +73,7 @@ async fn job_keys(
     };
     let page = visit
         .items(READ_ITEMS)?
-        .items(partition, &listing, false, |_| Some(()))
+        .items(partition, &listing, false, |_, _| Some(()))
         .await?;
     visit.api.require(READ_ITEMS)?;
     let keys = page

@@ -1,0 +1,196 @@
+//! Folds a bucket's partition keys at `/`. The index has no folders, so a page reads it in pieces,
+//! and jumps over the rest of any folder that fills a whole piece.
+
+use super::items::ListingPage;
+use troupe_store::partition::PartitionCounters;
+use troupe_store::range::KeyRange;
+
+/// A partition, or all partitions of a folder.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct FoldedRow {
+    /// The partition's key, or the folder's prefix with its `/`.
+    pub(super) name: String,
+    pub(super) kind: RowKind,
+    /// The number of partitions that were counted.
+    pub(super) partitions: u64,
+    /// The sums of their counters.
+    pub(super) counters: PartitionCounters,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RowKind {
+    Partition,
+    Folder,
+    /// A folder with more partitions than one read returns. Its counts are lower bounds.
+    LargeFolder,
+}
+
+/// The bounds of one page.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FoldLimits {
+    pub(super) rows_max: usize,
+    /// At least 2, because the last read only finds where the next page begins.
+    pub(super) reads_max: usize,
+}
+
+/// One page of the keys in `range`, which all begin with `prefix`, folded at the first `/` after
+/// it. `read` returns the first partitions of a range.
+///
+/// Each row comes with the first key that it stands for, and `next` is such a key too. So a page
+/// that starts at one of them neither repeats nor skips a folder, in either direction.
+pub(super) async fn fold<E>(
+    prefix: &str,
+    mut range: KeyRange,
+    limits: FoldLimits,
+    read: impl AsyncFn(KeyRange) -> Result<ListingPage<PartitionCounters>, E>,
+) -> Result<ListingPage<FoldedRow>, E> {
+    let mut rows = Vec::new();
+    for _ in 1..limits.reads_max {
+        let piece = read(range.clone()).await?;
+        let mut folded = fold_piece(prefix, piece.rows);
+        if let Some(next) = &piece.next {
+            advance(&mut range, &mut folded, prefix, next);
+        }
+        rows.append(&mut folded);
+
+        let next = rows.get(limits.rows_max).map(|(key, _)| key.clone());
+        if next.is_some() || piece.next.is_none() {
+            rows.truncate(limits.rows_max);
+            return Ok(ListingPage { rows, next });
+        }
+    }
+
+    let rest = read(range).await?;
+    let next = rest.rows.into_iter().next().map(|(key, _)| key);
+    Ok(ListingPage { rows, next })
+}
+
+/// The folder below `prefix` that holds `key`, with its `/`.
+fn folder_of<'k>(prefix: &str, key: &'k str) -> Option<&'k str> {
+    let slash = key.strip_prefix(prefix)?.find('/')?;
+    Some(&key[..=prefix.len() + slash])
+}
+
+fn fold_piece(prefix: &str, piece: Vec<(String, PartitionCounters)>) -> Vec<(String, FoldedRow)> {
+    let mut rows: Vec<(String, FoldedRow)> = Vec::new();
+    for (key, counters) in piece {
+        let folder = folder_of(prefix, &key);
+        match rows.last_mut() {
+            Some((_, last)) if folder == Some(&last.name) => {
+                last.partitions += 1;
+                last.counters = last.counters.and(counters);
+            }
+            _ => {
+                let row = FoldedRow {
+                    name: folder.unwrap_or(&key).to_owned(),
+                    kind: folder.map_or(RowKind::Partition, |_| RowKind::Folder),
+                    partitions: 1,
+                    counters,
+                };
+                rows.push((key, row));
+            }
+        }
+    }
+    rows
+}
+
+/// Moves `range` to where the next read begins, after a piece that ended before the key `next`.
+fn advance(range: &mut KeyRange, piece: &mut Vec<(String, FoldedRow)>, prefix: &str, next: &str) {
+    let is_cut = |row: &FoldedRow| folder_of(prefix, next) == Some(&row.name);
+    match piece.as_mut_slice() {
+        [(_, only)] if is_cut(only) => {
+            only.kind = RowKind::LargeFolder;
+            if range.descending {
+                range.pass(&only.name);
+            } else {
+                // `0` is the character after `/`.
+                range.begin_at(&format!("{}0", &only.name[..only.name.len() - 1]));
+            }
+        }
+        // The folder may be small, so the next read counts it from its beginning.
+        [.., (first_key, last)] if is_cut(last) => {
+            range.begin_at(first_key);
+            piece.pop();
+        }
+        _ => range.begin_at(next),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use proptest::prelude::*;
+    use std::cell::Cell;
+    use std::collections::{BTreeMap, BTreeSet};
+
+    /// The first `limit` keys of a range, each with one item.
+    fn index(
+        keys: &BTreeSet<String>,
+        range: &KeyRange,
+        limit: usize,
+    ) -> ListingPage<PartitionCounters> {
+        let counters = PartitionCounters {
+            entries: 1,
+            ..PartitionCounters::default()
+        };
+        let mut rows: Vec<_> = keys
+            .iter()
+            .filter(|key| range.contains(key))
+            .map(|key| (key.clone(), counters))
+            .collect();
+        if range.descending {
+            rows.reverse();
+        }
+        let next = rows.get(limit).map(|(key, _)| key.clone());
+        rows.truncate(limit);
+        ListingPage { rows, next }
+    }
+
+    proptest! {
+        /// `.` and `0` are the neighbours of `/`.
+        #[test]
+        fn the_pages_have_each_folder_and_partition_once_and_take_few_reads(
+            keys in proptest::collection::btree_set("[./0é]{1,4}", 0..80),
+            prefix in "[/é]{0,2}",
+            descending: bool,
+            (rows_max, reads_max, read_rows) in (1..6_usize, 2..5_usize, 1..8_usize),
+        ) {
+            let mut expected: BTreeMap<String, usize> = BTreeMap::new();
+            for rest in keys.iter().filter_map(|key| key.strip_prefix(&prefix)) {
+                let segment = rest.split_inclusive('/').next().unwrap_or_default();
+                *expected.entry(format!("{prefix}{segment}")).or_default() += 1;
+            }
+            let mut expected: Vec<_> = expected
+                .into_iter()
+                .map(|(name, count)| (name, count.min(read_rows) as u64, count > read_rows))
+                .collect();
+            if descending {
+                expected.reverse();
+            }
+
+            let mut listed = Vec::new();
+            let mut range = KeyRange { descending, ..KeyRange::prefix(&prefix) };
+            loop {
+                let reads = Cell::new(0);
+                let read = async |range: KeyRange| {
+                    reads.set(reads.get() + 1);
+                    Ok::<_, ()>(index(&keys, &range, read_rows))
+                };
+                let limits = FoldLimits { rows_max, reads_max };
+                let page = fold(&prefix, range.clone(), limits, read).now_or_never().unwrap().unwrap();
+                prop_assert!(reads.get() <= reads_max && page.rows.len() <= rows_max);
+                prop_assert!(!page.rows.is_empty() || expected.is_empty());
+
+                for (_, row) in page.rows {
+                    prop_assert_eq!(row.partitions, row.counters.entries);
+                    listed.push((row.name, row.partitions, row.kind == RowKind::LargeFolder));
+                }
+                prop_assert!(listed.len() <= expected.len());
+                let Some(next) = page.next else { break };
+                range.begin_at(&next);
+            }
+            prop_assert_eq!(listed, expected);
+        }
+    }
+}
