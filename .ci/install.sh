@@ -5,7 +5,7 @@ packages() {
     local name
     provide_conda garage || true
     provide libfaketime tmux nginx caddy haproxy prometheus systemd nodejs node-aws4 || true
-    provide mergerfs exfat-fuse exfatprogs ntfs-3g || true
+    provide mergerfs exfat-fuse exfatprogs ntfs-3g jq xz-utils zstd || true
     for name in blackbox deploy/kubernetes deploy/grafana clients/signers clients/openapi; do
         provide_python "$name" || true
     done

@@ -148,6 +148,7 @@ provide_need() { # NEED
     case $1 in
         garage) provide_conda garage ;;
         jsonschema) provide_python blackbox && PATH=$(dirname "$python"):$PATH ;;
+        converters) provide jq xz-utils zstd ;;
         libfaketime | tmux) provide "$1" ;;
         root) provide e2fsprogs && mkdir -p "$scratch/mount" && mkfs.ext4 -qF "$scratch/image" 8M >/dev/null &&
             mount -o loop "$scratch/image" "$scratch/mount" && umount "$scratch/mount" ;;

@@ -1,4 +1,4 @@
-//! `import` and `export` of CSV, JSON lines and JSON arrays.
+//! `import` and `export` of CSV, TSV, JSON lines and JSON arrays.
 
 use crate::program::Program;
 use std::fs;
@@ -46,19 +46,195 @@ fn a_spreadsheet_comes_back_the_same_in_every_form() {
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 2);
 }
 
-#[test]
-fn records_without_options_get_their_fields_and_a_command_that_works() {
-    let (program, home) = at_home("no-options");
-    let record = r#"{"id":"1","name":"Ann"}"#;
-    for content in ["id;name\n1;Ann", record, &format!("[\n{record}\n]")] {
-        home.write("people.txt", content);
-        let ran = program.run("import people.txt --skip-errors");
-        check(&ran, 2, &["id, name"]);
+/// The commands that an error suggests.
+fn suggested(ran: &Ran) -> Vec<&str> {
+    let lines = ran.err.lines();
+    lines.filter_map(|line| line.strip_prefix("  ")).collect()
+}
 
-        let command = ran.err.split('`').nth(1).unwrap();
-        program.ok(&command.replace("k2v-cli", "").replace("FIELD", "id"));
-        assert_eq!(program.ok("pop people 1").text(), record);
+/// The shell command that writes the file `in`, the options of its import, and for each suggested
+/// command the CSV that the partition `in` holds after it. The import itself must write nothing.
+type Suggestions<'a> = (&'a str, &'a str, &'a [&'a str]);
+
+fn check_suggestions(cases: &[Suggestions<'_>]) {
+    let (program, _home) = at_home("suggested");
+    for (file, options, tables) in cases {
+        let ran = program.shell(&format!("({file}) >in; k2v-cli import in {options}"));
+        assert_ne!(ran.code, 0, "{file}: {ran:?}");
+        let commands = suggested(&ran);
+        assert_eq!(commands.len(), tables.len(), "{file}: {ran:?}");
+
+        for (command, table) in commands.iter().zip(*tables) {
+            let export = "k2v-cli export in --format csv; k2v-cli rm in --all --yes >&2";
+            let ran = program.shell(&format!("{command} || true; {export}"));
+            assert_eq!(ran.text(), *table, "{file}: {command}: {ran:?}");
+        }
     }
+}
+
+const BY_ID: &str = "--pk in --sk-field id";
+
+#[test]
+fn the_commands_that_errors_suggest_import_the_file() {
+    let one = "id,n\n1,ö\n";
+    let oid = "_id\n\"{\"\"$oid\"\":\"\"5f\"\"}\"\n";
+    let mongo = r#"echo '{"_id":{"$oid":"5f"}}'"#;
+    check_suggestions(&[
+        (r"printf 'id;n\n1;ö'", "--skip-errors", &[one, one]),
+        (r#"echo '[{"n":1},{"n":1}]'"#, "", &["n\n1\n1\n"]),
+        (r"printf 'id,n\n1,ö'", "--pk in --sk-field ID", &[one]),
+        (mongo, "", &[oid, oid]),
+        (mongo, "--pk in --sk-field _id", &[oid]),
+        (mongo, "--pk in --sk-field _id.", &[oid]),
+        (
+            r#"printf 'id\tn\n1\t"x"'"#,
+            "--pk in --sk-field id --skip-errors",
+            &["id,n\n1,\"\"\"x\"\"\"\n", "id,n\n1,x\n"],
+        ),
+        (r#"printf 'n\n"x"'"#, "", &["n\n\"\"\"x\"\"\"\n", "n\nx\n"]),
+        (
+            r"printf 'a,b;c\n1,2;3'",
+            "",
+            &["\"a,b\",\"c\"\n\"1,2\",3\n", "\"a\",\"b;c\"\n1,2;3\n"],
+        ),
+        (r"printf '# a\nb\n1'", "", &["b\n1\n", "\"# a\"\nb\n1\n"]),
+        (
+            r"printf 'id,n\n1\n2,b'",
+            BY_ID,
+            &["id,n\n1,\n2,b\n", "id,n\n2,b\n"],
+        ),
+        (r"printf 'id,n\n1,\366'", "", &[one]),
+        (
+            r"printf 'id,n\n1,\366'",
+            "--pk in --sk-field id --skip-errors",
+            &[one],
+        ),
+        (
+            r"printf 'id,n\n1,ö'",
+            "--pk in --sk-field id --encoding latin1",
+            &[one],
+        ),
+        (
+            r"printf 'id,n\n1,ö' | iconv -f UTF-8 -t UTF-16BE",
+            BY_ID,
+            &[one],
+        ),
+        (
+            r"printf 'id,n\n1,ö' | iconv -f UTF-8 -t UTF-32",
+            BY_ID,
+            &[one],
+        ),
+        (r"printf 'id,n\n1,ö' | gzip", BY_ID, &[one]),
+    ]);
+}
+
+#[test]
+#[ignore = "needs converters"]
+fn the_suggested_commands_that_call_other_programs_import_the_file() {
+    let one = "id,n\n1,ö\n";
+    let rows = r#"echo '{"rows":[{"id":1,"n":"ö"}]}'"#;
+    check_suggestions(&[
+        (rows, "", &[one]),
+        (rows, "--pk in --sk-field id --format json", &[one]),
+        (&format!("{rows} | jq ."), "--pk in --sk-row-number", &[one]),
+        (&format!("{rows} | iconv -f UTF-8 -t UTF-16"), BY_ID, &[one]),
+        (
+            r#"echo '{"a":[{"id":2}],"b":{"3166-1":[{"id":3}]}}'"#,
+            BY_ID,
+            &["id\n2\n", "id\n3\n"],
+        ),
+        (&format!("{rows} | jq '.rows[]'"), "", &[one]),
+        (&format!("{rows} | jq '.rows[]'"), BY_ID, &[one]),
+        (r"printf 'id,n\n1,ö' | xz", BY_ID, &[one]),
+        (r"printf 'id,n\n1,ö' | zstd", BY_ID, &[one]),
+    ]);
+}
+
+#[test]
+fn a_suggested_command_keeps_the_bucket_and_the_dry_run_and_shows_no_secret() {
+    let (program, home) = at_home("kept-options");
+    home.write("it's", "id\tn\n1\t\"x\"\n");
+    let options = format!("--pk=-p --sk-row-number -n --bucket {}", program.bucket());
+    let program = program.with("K2V_BUCKET", "other");
+
+    let ran = program.shell(&format!(
+        r#"k2v-cli -s "$AWS_SECRET_ACCESS_KEY" import "it's" {options}"#
+    ));
+    let command = suggested(&ran)[0].replace("SECRET", "$AWS_SECRET_ACCESS_KEY");
+    check(&program.shell(&command), 0, &["1 would be written"]);
+}
+
+#[test]
+fn numbered_records_keep_their_order_and_replace_no_other_file() {
+    let (program, home) = at_home("numbered");
+    let rows: String = (0..12).map(|row| format!("k\t\"{row}\t\t\n")).collect();
+    let file = format!("id\tn\t\t\n{rows}");
+    home.write("in", &file);
+
+    // The first record is imported under its key, before the second one repeats it.
+    let ran = program.run("import in --pk p --sk-field id --format tsv-plain");
+    check(&program.shell(suggested(&ran)[0]), 0, &["12 written"]);
+    assert_eq!(program.ok("export p-rows --format tsv-plain").text(), file);
+
+    // An invalid record keeps its number free.
+    let import = "import in --pk p-rows --sk-row-number --format tsv-plain --skip-errors";
+    home.write("in", &file.replace("k\t\"3\t\t", "k"));
+    check(&program.run(import), 1, &["0 written, 11 the same"]);
+
+    home.write("in", "other\nfile\n");
+    check(&program.run(import), 1, &["1 kept", "another partition"]);
+    assert_eq!(program.ok("get p-rows 0000000001").json()["n"], "\"0");
+}
+
+#[test]
+fn a_cell_that_needs_quotes_is_not_exported_without_them() {
+    let (program, _home) = at_home("needs-quotes");
+    program.ok(r#"set p a {"m":"","n":"x\ty"}"#);
+    let ran = program.run("export p --format tsv-plain --file out");
+    check(&ran, 1, &["p / a holds a tab"]);
+
+    let format = ran.err.split('`').nth(1).unwrap();
+    program.ok(&format!("export p {format} --file out"));
+    let ran = program.run(&format!("import out --pk q --sk-row-number {format}"));
+    check(&ran, 0, &["1 written"]);
+    assert_eq!(
+        program.ok("get q 0000000001").out,
+        program.ok("get p a").out
+    );
+}
+
+#[test]
+fn a_merge_does_not_conflict_with_a_deletion() {
+    let (program, home) = at_home("merge-deleted");
+    home.write("in", "id,n\na,1\nb,2\nb,3\n");
+    let import = "import in --pk p --sk-field id --existing merge";
+    program.ok(import);
+    let first = program.ok("export p").out;
+
+    program.ok("rm p --all --yes");
+    program.ok(import);
+    assert_eq!(program.ok("export p").out, first);
+}
+
+#[test]
+fn the_records_of_an_array_on_one_line_are_named_by_their_numbers() {
+    let (program, home) = at_home("one-line");
+    let long = "k".repeat(1025);
+    home.write(
+        "in",
+        &format!(r#"[{{"id":1}},{{"id":"{long}"}},{{"id":1}},5]"#),
+    );
+    let import = |options| program.run(&format!("import in --pk p --sk-field id {options}"));
+
+    check(&import(""), 1, &["line 1 (record 2), item", ": 1 written"]);
+    check(
+        &import("--skip-errors"),
+        1,
+        &["p / 1 of record 1", "3 records not imported: 2, 3, 4"],
+    );
+    let lines = import("--skip-errors -o jsonl").json_lines();
+    let numbers = lines.iter().filter_map(|line| line["record"].as_u64());
+    assert_eq!(Vec::from_iter(numbers), [3, 4, 2]);
 }
 
 #[test]

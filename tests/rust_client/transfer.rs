@@ -305,11 +305,8 @@ fn what_the_server_refuses_is_named_and_only_the_rest_is_counted() {
         stopped.code == 1 && stopped.err.contains("line 2, item p / xxx"),
         "{stopped:?}"
     );
-    let written = program.ok("ls p -o raw").text().lines().count();
-    assert!(
-        stopped.err.contains(&format!(": {written} written")),
-        "{written}: {stopped:?}"
-    );
+    assert_eq!(program.ok("ls p -o raw").text(), "a\n");
+    assert!(stopped.err.contains(": 1 written"), "{stopped:?}");
 
     let program = Program::shared("skipped");
     let skipped = program.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
@@ -478,9 +475,10 @@ fn an_export_that_another_program_has_saved_is_read_or_named() {
             .flat_map(u16::to_le_bytes)
             .collect()
     };
+    let ran = program.run_with_input(&["import"], &utf_16(&[0xfeff]));
+    assert!(ran.code == 0 && ran.err.contains("2 the same"), "{ran:?}");
     for (bytes, words) in [
-        (utf_16(&[0xfeff]), "the standard input is UTF-16"),
-        (utf_16(&[]), "iconv -f UTF-16"),
+        (utf_16(&[]), "k2v-cli import --encoding utf-16le"),
         (b"\x1f\x8b\x08\0\0\0\0\0".to_vec(), "gunzip"),
         (b"PK\x03\x04\x14\0".to_vec(), "save its sheet as CSV"),
     ] {

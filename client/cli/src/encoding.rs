@@ -1,5 +1,7 @@
 //! Reads text files that other programs wrote: byte order marks and other encodings.
 
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
+use std::fmt;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -12,21 +14,55 @@ pub(crate) fn without_mark(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(MARK).unwrap_or(bytes)
 }
 
-/// If a file has an unsupported encoding, its name and the command that converts it.
-pub(crate) fn foreign(start: &[u8]) -> Option<&'static str> {
-    match start {
-        // UTF-16 is recognised by its byte order mark, or by the zero byte in each ASCII character.
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=127, ..] | [1..=127, 0, ..] => Some(
-            "UTF-16, as some shells write it (PowerShell's `>`): `iconv -f UTF-16 -t UTF-8 OLD > NEW` makes a file that can be read",
-        ),
-        [0x1f, 0x8b, ..] => Some("compressed: `gunzip -c OLD > NEW` makes a file that can be read"),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => {
-            Some("compressed: `unzstd OLD -o NEW` makes a file that can be read")
+/// A file that is not text as it stands.
+pub(crate) enum Foreign {
+    Utf16(&'static Encoding),
+    /// With the command that turns its standard input into text.
+    Packed {
+        form: &'static str,
+        filter: &'static str,
+    },
+    Zip,
+}
+
+impl Foreign {
+    pub(crate) fn recognise(start: &[u8]) -> Option<Self> {
+        let packed = |form, filter| Self::Packed { form, filter };
+        Some(match start {
+            [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
+                packed("UTF-32", "iconv -f UTF-32 -t UTF-8")
+            }
+            // UTF-16 shows in its byte order mark, or in the zero byte of each ASCII character.
+            [0xff, 0xfe, ..] | [1..=127, 0, ..] => Self::Utf16(UTF_16LE),
+            [0xfe, 0xff, ..] | [0, 1..=127, ..] => Self::Utf16(UTF_16BE),
+            [0x1f, 0x8b, ..] => packed("compressed", "gunzip -c"),
+            [0x28, 0xb5, 0x2f, 0xfd, ..] => packed("compressed", "unzstd -c"),
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => packed("compressed", "unxz -c"),
+            [b'P', b'K', 3, 4, ..] => Self::Zip,
+            _ => return None,
+        })
+    }
+}
+
+/// Completes "it is", and says how to convert the file.
+impl fmt::Display for Foreign {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Utf16(encoding) => write!(
+                f,
+                "UTF-16, as some shells write it (PowerShell's `>`): `iconv -f {} -t UTF-8 OLD > NEW` makes a file that can be read",
+                encoding.name()
+            ),
+            Self::Packed { form, filter } => {
+                write!(
+                    f,
+                    "{form}: `{filter} OLD > NEW` makes a file that can be read"
+                )
+            }
+            Self::Zip => f.write_str(
+                "a ZIP archive, such as a workbook: unpack it, or save its sheet as CSV",
+            ),
         }
-        [b'P', b'K', 3, 4, ..] => {
-            Some("a ZIP archive, such as a workbook: unpack it, or save its sheet as CSV")
-        }
-        _ => None,
     }
 }
 
@@ -37,7 +73,7 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
 
 /// Bytes as text, without a byte order mark.
 pub(crate) fn text_of(bytes: &[u8]) -> io::Result<String> {
-    if let Some(foreign) = foreign(bytes) {
+    if let Some(foreign) = Foreign::recognise(bytes) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!("it is {foreign}"),

@@ -78,7 +78,11 @@ impl Terminal {
             label.to_owned()
         };
         let width = io::stderr().is_terminal().then(stderr_width);
-        let text = wrap(&format!("{label}: {text}"), width).join("\n");
+        let text = format!("{label}: {text}");
+
+        // An indented line is a command, which would not survive being copied with line breaks.
+        let wrapped = |line: &str| wrap(line, width.filter(|_| !line.starts_with("  ")));
+        let text = Vec::from_iter(text.lines().flat_map(wrapped)).join("\n");
         self.print_line(&text.replacen(label, &head, 1));
     }
 

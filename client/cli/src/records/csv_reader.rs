@@ -1,48 +1,55 @@
-//! Reads CSV whose first row names the fields. Every cell is text.
+//! Reads CSV or TSV whose first row names the fields. Every cell is text.
 //!
 //! The `csv` crate accepts any input: a stray quote is dropped, or swallows the rows after it. And
 //! its line numbers are too low after CRLF or a blank line. So each row is compared with the bytes
 //! that it was parsed from, and the lines are counted in those.
 
+use super::dialect::{Dialect, Quotes, has_regular_quotes};
+use super::fault::Fault;
+use super::header::field_names;
 use super::input::{Input, Place, RECORD_BYTES_MAX, ReadError, Stream};
+use super::reader::ReadOptions;
 use super::record::{Record, check_distinct, no_such_field};
-use crate::output::count;
 use csv::{ByteRecord, StringRecord};
 use std::collections::VecDeque;
 use std::io::{self, Read};
-
-/// Of those that fit a header equally well, the last is taken.
-const DELIMITERS: [u8; 3] = *b"\t;,";
-
-const NOT_UTF_8: &str =
-    "is not UTF-8: save the file as UTF-8, or convert it, as with `iconv -f WINDOWS-1252 -t UTF-8`";
 
 const STRAY_QUOTE: &str = "has a quote that does not close at the end of its cell";
 
 pub(crate) struct CsvReader {
     parser: csv::Reader<Tee>,
-    header: StringRecord,
+    dialect: Dialect,
+    names: Vec<String>,
+    /// The fewest cells that a row may have.
+    cells_min: usize,
     row: ByteRecord,
     lines: LineCounter,
 }
 
 impl CsvReader {
-    pub(super) fn open(input: Input, key_fields: &[&str]) -> Result<Self, ReadError> {
-        let delimiter = delimiter(input.head(), key_fields);
+    pub(super) fn open(input: Input, options: &ReadOptions<'_>) -> Result<Self, ReadError> {
+        let dialect = Dialect::of(input.head(), options).map_err(ReadError::Unreadable)?;
         let tee = Tee {
             stream: input.into_stream(),
             unchecked: VecDeque::new(),
         };
         let mut reader = Self {
-            parser: parser(tee, delimiter),
-            header: StringRecord::new(),
+            parser: dialect.parser(tee),
+            dialect,
+            names: Vec::new(),
+            cells_min: 0,
             row: ByteRecord::new(),
             lines: LineCounter::default(),
         };
 
         if let Some(place) = reader.read_row()? {
-            reader.header =
-                header(&reader.row, key_fields).map_err(|why| ReadError::Broken(place, why))?;
+            reader.names = names(&reader.row, &options.key_fields)
+                .map_err(|fault| ReadError::Broken(place, fault))?;
+        }
+        if !options.allows_short_rows {
+            // Nothing is missing if a row omits the columns at the end that have no name.
+            let last_named = (0..reader.row.len()).rfind(|index| !reader.row[*index].is_empty());
+            reader.cells_min = last_named.map_or(0, |index| index + 1);
         }
         Ok(reader)
     }
@@ -52,18 +59,17 @@ impl CsvReader {
         place.map(|place| place.locate(self.record())).transpose()
     }
 
-    fn record(&self) -> Result<Record, String> {
-        if self.row.len() != self.header.len() {
-            let cells = count(self.row.len() as u64, "cell");
-            return Err(format!(
-                "has {cells}, but the header has {}",
-                self.header.len()
-            ));
+    fn record(&self) -> Result<Record, Fault> {
+        let cells = self.row.len();
+        let names = self.names.len();
+        if !(self.cells_min..=names).contains(&cells) {
+            return Err(Fault::RowLength { cells, names });
         }
 
         let mut record = Record::default();
-        for (name, cell) in self.header.iter().zip(&self.row) {
-            record.push_text(name, str::from_utf8(cell).map_err(|_| NOT_UTF_8)?)?;
+        for (index, name) in self.names.iter().enumerate() {
+            let cell = self.row.get(index).unwrap_or_default();
+            record.push_text(name, str::from_utf8(cell).map_err(|_| Fault::NotText)?)?;
         }
         Ok(record)
     }
@@ -85,64 +91,45 @@ impl CsvReader {
         self.lines.pass(text);
 
         if length >= RECORD_BYTES_MAX {
-            Err(ReadError::TooLong(place))
-        } else if has_regular_quotes(text, &self.row) {
-            Ok(is_row.then_some(place))
+            return Err(ReadError::TooLong(place));
+        }
+        self.check_quotes(text, place)?;
+        Ok(is_row.then_some(place))
+    }
+
+    /// `text` is what the row was parsed from.
+    fn check_quotes(&self, text: &[u8], place: Place) -> Result<(), ReadError> {
+        let Dialect { delimiter, quotes } = self.dialect;
+        if quotes == Quotes::Unknown && self.row.iter().any(|cell| cell.starts_with(b"\"")) {
+            let has_tabs = delimiter == b'\t';
+            Err(ReadError::Broken(place, Fault::UnclearQuote { has_tabs }))
+        } else if quotes != Quotes::Enclose || has_regular_quotes(text, &self.row) {
+            Ok(())
         } else if self.row.as_slice().iter().any(is_line_end) {
             // Skipping it would skip the rows that it has swallowed.
             let why = format!("{STRAY_QUOTE}, and so swallows the lines after it");
-            Err(ReadError::Broken(place, why))
+            Err(ReadError::Broken(place, why.into()))
         } else {
             Err(ReadError::Invalid(place, STRAY_QUOTE.into()))
         }
     }
 }
 
-fn parser<R: Read>(source: R, delimiter: u8) -> csv::Reader<R> {
-    csv::ReaderBuilder::new()
-        .delimiter(delimiter)
-        .has_headers(false)
-        .flexible(true)
-        .from_reader(source)
-}
+fn names(row: &ByteRecord, key_fields: &[&str]) -> Result<Vec<String>, Fault> {
+    let header = StringRecord::from_byte_record(row.clone()).map_err(|_| Fault::NotText)?;
+    let names = field_names(&header);
+    let listed = || names.iter().map(String::as_str);
+    check_distinct(listed())?;
 
-/// The delimiter with which the header names the key fields. If there is none, the one that gives
-/// the most fields serves to list them in the error.
-fn delimiter(head: &[u8], key_fields: &[&str]) -> u8 {
-    let fit = |delimiter: &u8| {
-        let header = parser(head, *delimiter).into_byte_records().next()?.ok()?;
-        let is_named = |field: &&str| header.iter().any(|name| name == field.as_bytes());
-        Some((key_fields.iter().all(is_named), header.len()))
-    };
-    DELIMITERS.into_iter().max_by_key(fit).unwrap_or(b',')
-}
-
-fn header(row: &ByteRecord, key_fields: &[&str]) -> Result<StringRecord, String> {
-    let header = StringRecord::from_byte_record(row.clone()).map_err(|_| NOT_UTF_8)?;
-    check_distinct(&header)?;
-    match key_fields
-        .iter()
-        .find(|field| header.iter().all(|name| name != **field))
-    {
-        Some(field) => Err(no_such_field(field, &header)),
-        None => Ok(header),
+    let is_missing = |field: &&&str| listed().all(|name| name != **field);
+    match key_fields.iter().find(is_missing) {
+        Some(field) => Err(Fault::NoKey {
+            why: no_such_field(field, listed()),
+            field: (*field).to_owned(),
+            nested: None,
+        }),
+        None => Ok(names),
     }
-}
-
-/// Whether each cell that begins with a quote ends with one, and doubles those in between.
-fn has_regular_quotes(text: &[u8], row: &ByteRecord) -> bool {
-    let mut text = text.iter().copied().peekable();
-    row.iter().all(|cell| {
-        let is_quoted = text.next_if_eq(&b'"').is_some();
-        let mut accept = |byte| text.next() == Some(byte);
-        let has_content = cell.iter().all(|&byte| match byte {
-            b'"' if is_quoted => (0..2).all(|_| accept(byte)),
-            _ => accept(byte),
-        });
-        let is_closed = !is_quoted || accept(b'"');
-        let _delimiter = text.next();
-        has_content && is_closed
-    })
 }
 
 fn is_line_end(byte: &u8) -> bool {

@@ -1,6 +1,9 @@
 //! A file that is read once from start to end, and the places of its faults.
 
-use crate::encoding::without_mark;
+use super::decoder::Decoder;
+use super::fault::Fault;
+use crate::encoding::{Foreign, without_mark};
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use std::fmt;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
@@ -12,23 +15,53 @@ const HEAD_BYTES_MAX: u64 = 64 * 1024;
 
 pub(super) type Stream = BufReader<Box<dyn Read>>;
 
-/// A file or a pipe whose start can be inspected before it is read.
+/// A file or a pipe, converted to UTF-8, whose start can be inspected before it is read.
 pub(crate) struct Input {
     head: Vec<u8>,
-    rest: Box<dyn Read>,
+    /// `None` if the head is the whole file.
+    rest: Option<Box<dyn Read>>,
+    encoding: TextEncoding,
+}
+
+/// The encoding in which an input is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TextEncoding {
+    /// UTF-8, although the start of the file does not show it.
+    Assumed,
+    Known(&'static Encoding),
 }
 
 impl Input {
-    pub(crate) fn new(mut rest: Box<dyn Read>) -> io::Result<Self> {
-        let mut head = Vec::new();
-        rest.by_ref().take(HEAD_BYTES_MAX).read_to_end(&mut head)?;
-        if (head.len() as u64) < HEAD_BYTES_MAX {
-            // A terminal reports its end only once.
-            rest = Box::new(io::empty());
+    /// A byte order mark outranks the encoding that the user has `named`.
+    pub(crate) fn new(
+        file: Box<dyn Read>,
+        named: Option<&'static Encoding>,
+    ) -> Result<Self, ReadError> {
+        let mut input = Self::read_head(file, TextEncoding::Assumed)?;
+        input.encoding = encoding_of(&input.head, named).map_err(ReadError::Unreadable)?;
+        if let Some((_, mark_bytes)) = Encoding::for_bom(&input.head) {
+            input.head.drain(..mark_bytes);
         }
+
+        match input.encoding {
+            known @ TextEncoding::Known(encoding) if encoding != UTF_8 => {
+                let decoder = Decoder::new(input.into_stream(), encoding);
+                Ok(Self::read_head(Box::new(decoder), known)?)
+            }
+            _ => Ok(input),
+        }
+    }
+
+    fn read_head(mut file: Box<dyn Read>, encoding: TextEncoding) -> io::Result<Self> {
+        let mut head = Vec::new();
+        file.by_ref().take(HEAD_BYTES_MAX).read_to_end(&mut head)?;
+
+        // A terminal reports its end only once, so it is not read again.
+        let rest = (head.len() as u64 == HEAD_BYTES_MAX).then_some(file);
         Ok(Self {
-            head: without_mark(&head).to_vec(),
+            head,
             rest,
+            encoding,
         })
     }
 
@@ -37,17 +70,72 @@ impl Input {
         &self.head
     }
 
-    /// An input that ends after the head.
+    /// Whether the head is all there is.
+    pub(super) fn is_whole(&self) -> bool {
+        self.rest.is_none()
+    }
+
+    pub(crate) fn encoding(&self) -> TextEncoding {
+        self.encoding
+    }
+
+    /// An input that ends with the last whole line of the head, if that has one.
     pub(crate) fn preview(&self) -> Self {
+        let mut head = self.head.clone();
+        let mut rest: Option<Box<dyn Read>> = None;
+        if !self.is_whole() {
+            let line_end = head.iter().rposition(|byte| b"\r\n".contains(byte));
+            head.truncate(line_end.unwrap_or(head.len()));
+            rest = Some(Box::new(io::empty()));
+        }
         Self {
-            head: self.head.clone(),
-            rest: Box::new(io::empty()),
+            head,
+            rest,
+            encoding: self.encoding,
         }
     }
 
     pub(super) fn into_stream(self) -> Stream {
-        BufReader::new(Box::new(Cursor::new(self.head).chain(self.rest)))
+        let rest = self.rest.unwrap_or_else(|| Box::new(io::empty()));
+        BufReader::new(Box::new(Cursor::new(self.head).chain(rest)))
     }
+}
+
+fn encoding_of(head: &[u8], named: Option<&'static Encoding>) -> Result<TextEncoding, Fault> {
+    let marked = Encoding::for_bom(head).map(|(encoding, _)| encoding);
+    let is_utf_16 = [Some(UTF_16LE), Some(UTF_16BE)].contains(&marked.or(named));
+    match Foreign::recognise(head) {
+        Some(Foreign::Packed { form, filter }) => return Err(Fault::Packed { form, filter }),
+        Some(Foreign::Utf16(encoding)) if !is_utf_16 => {
+            return Err(Fault::UnmarkedUtf16(encoding));
+        }
+        Some(zip @ Foreign::Zip) => return Err(format!("is {zip}").into()),
+        Some(Foreign::Utf16(_)) | None => {}
+    }
+
+    match (marked, named) {
+        // Such an encoding accepts any bytes, so no later check would notice.
+        (None, Some(named)) if named.is_single_byte() && is_mostly_utf_8(head) => {
+            Err(Fault::WrongEncoding(named))
+        }
+        (Some(encoding), _) | (None, Some(encoding)) => Ok(TextEncoding::Known(encoding)),
+        // No other encoding would help a file with zero bytes, which is binary.
+        (None, None) if is_mostly_utf_8(head) || head.contains(&0) => {
+            Ok(TextEncoding::Known(UTF_8))
+        }
+        (None, None) => Ok(TextEncoding::Assumed),
+    }
+}
+
+/// Whether most of what is not ASCII is valid UTF-8, as it hardly ever is in another encoding.
+fn is_mostly_utf_8(bytes: &[u8]) -> bool {
+    let mut valid = 0;
+    let mut invalid = 0;
+    for chunk in bytes.utf8_chunks() {
+        valid += chunk.valid().chars().filter(|c| !c.is_ascii()).count();
+        invalid += chunk.invalid().len();
+    }
+    valid > invalid
 }
 
 /// The lines that are not blank.
@@ -66,10 +154,10 @@ impl Lines {
         }
     }
 
-    /// Parses the next line. The error of `parse` completes a sentence about that line.
+    /// Parses the next line.
     pub(crate) fn read<T>(
         &mut self,
-        parse: impl FnOnce(&[u8]) -> Result<T, String>,
+        parse: impl FnOnce(&[u8]) -> Result<T, Fault>,
     ) -> Result<Option<(Place, T)>, ReadError> {
         loop {
             self.text.clear();
@@ -96,7 +184,7 @@ impl Lines {
 pub(crate) struct Place {
     pub(crate) line: u64,
     /// Its number in a JSON array, which may be a single line.
-    pub(super) element: Option<u64>,
+    pub(crate) element: Option<u64>,
 }
 
 impl Place {
@@ -107,8 +195,21 @@ impl Place {
         }
     }
 
+    /// What identifies the record among its kind: see [`Self::unit`].
+    pub(crate) fn number(self) -> u64 {
+        self.element.unwrap_or(self.line)
+    }
+
+    /// What [`Self::number`] counts.
+    pub(crate) fn unit(self) -> &'static str {
+        match self.element {
+            Some(_) => "record",
+            None => "line",
+        }
+    }
+
     /// Adds this place to a record, or to the reason why it is invalid.
-    pub(crate) fn locate<T>(self, parsed: Result<T, String>) -> Result<(Self, T), ReadError> {
+    pub(crate) fn locate<T>(self, parsed: Result<T, Fault>) -> Result<(Self, T), ReadError> {
         match parsed {
             Ok(record) => Ok((self, record)),
             Err(why) => Err(ReadError::Invalid(self, why)),
@@ -129,12 +230,26 @@ impl fmt::Display for Place {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error("{0} {1}")]
-    Invalid(Place, String),
+    Invalid(Place, Fault),
     /// The fault is in the header, or hides where the next record begins.
     #[error("{0} {1}")]
-    Broken(Place, String),
+    Broken(Place, Fault),
+    /// The fault is that of the whole file.
+    #[error("the file {0}")]
+    Unreadable(Fault),
     #[error("{0} is longer than {RECORD_BYTES_MAX} bytes")]
     TooLong(Place),
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl ReadError {
+    pub(crate) fn fault(&self) -> Option<&Fault> {
+        match self {
+            Self::Invalid(_, fault) | Self::Broken(_, fault) | Self::Unreadable(fault) => {
+                Some(fault)
+            }
+            Self::TooLong(_) | Self::Io(_) => None,
+        }
+    }
 }

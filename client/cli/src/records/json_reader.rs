@@ -88,6 +88,6 @@ impl ArrayReader {
     }
 
     fn broken(&self, why: &str) -> ReadError {
-        ReadError::Broken(Place::line(self.line), why.to_owned())
+        ReadError::Broken(Place::line(self.line), why.into())
     }
 }

@@ -1,11 +1,9 @@
 //! Reads JSON lines. A line within pretty-printed JSON can look like a record, and is none.
 
+use super::fault::Fault;
 use super::input::{Input, Lines, Place, ReadError};
 use super::record::Record;
 use serde::de::IgnoredAny;
-
-const UNCLOSED: &str =
-    "ends within its JSON: each object must be on one line, as `jq -c .` writes it";
 
 pub(crate) struct JsonlReader {
     lines: Lines,
@@ -28,14 +26,13 @@ impl JsonlReader {
         if let Some(previous) = self.unclosed.take()
             && may_continue(previous, &text)
         {
-            let why = "may continue the JSON of the line before it";
-            return Err(ReadError::Broken(place, why.into()));
+            return Err(ReadError::Broken(place, Fault::Continued));
         }
 
         let record = Record::parse(&text);
         if record.is_err() && is_unclosed(&text) {
             self.unclosed = Some(text);
-            return Err(ReadError::Invalid(place, UNCLOSED.into()));
+            return Err(ReadError::Invalid(place, Fault::Unclosed));
         }
         place.locate(record).map(Some)
     }

@@ -5,6 +5,19 @@ use super::input::{Input, Place, ReadError};
 use super::json_reader::ArrayReader;
 use super::jsonl_reader::JsonlReader;
 use super::record::{Record, RecordFormat};
+use super::wrapper::check_unwrapped;
+
+/// What the user has said about a file.
+#[derive(Default)]
+pub(crate) struct ReadOptions<'a> {
+    /// Without it and without a delimiter, the first character decides.
+    pub(crate) format: Option<RecordFormat>,
+    /// Only for CSV.
+    pub(crate) delimiter: Option<u8>,
+    pub(crate) allows_short_rows: bool,
+    /// A table's header must name them.
+    pub(crate) key_fields: Vec<&'a str>,
+}
 
 pub(crate) enum RecordReader {
     Csv(Box<CsvReader>),
@@ -13,19 +26,21 @@ pub(crate) enum RecordReader {
 }
 
 impl RecordReader {
-    /// Without a format, the first character decides. A CSV's header must name the `key_fields`.
-    pub(crate) fn open(
-        input: Input,
-        format: Option<RecordFormat>,
-        key_fields: &[&str],
-    ) -> Result<Self, ReadError> {
+    pub(crate) fn open(input: Input, options: &ReadOptions<'_>) -> Result<Self, ReadError> {
         let apparent = match input.head().trim_ascii_start().first() {
-            Some(b'{') => RecordFormat::Jsonl,
-            Some(b'[') => RecordFormat::Json,
+            Some(b'{') if options.delimiter.is_none() => RecordFormat::Jsonl,
+            Some(b'[') if options.delimiter.is_none() => RecordFormat::Json,
             _ => RecordFormat::Csv,
         };
-        Ok(match format.unwrap_or(apparent) {
-            RecordFormat::Csv => Self::Csv(Box::new(CsvReader::open(input, key_fields)?)),
+        let may_be_wrapped = matches!(options.format, None | Some(RecordFormat::Json));
+        if apparent == RecordFormat::Jsonl && may_be_wrapped {
+            check_unwrapped(&input, &options.key_fields).map_err(ReadError::Unreadable)?;
+        }
+
+        Ok(match options.format.unwrap_or(apparent) {
+            RecordFormat::Csv | RecordFormat::TsvPlain | RecordFormat::TsvQuoted => {
+                Self::Csv(Box::new(CsvReader::open(input, options)?))
+            }
             RecordFormat::Jsonl => Self::Lines(JsonlReader::new(input)),
             RecordFormat::Json => Self::Array(ArrayReader::open(input)?),
         })
@@ -37,18 +52,6 @@ impl RecordReader {
             Self::Csv(rows) => rows.read(),
             Self::Lines(lines) => lines.read(),
             Self::Array(elements) => elements.read(),
-        }
-    }
-
-    /// The first valid record near the start of an input, if there is one.
-    pub(crate) fn sample(input: &Input) -> Option<Record> {
-        let mut reader = Self::open(input.preview(), None, &[]).ok()?;
-        loop {
-            match reader.read() {
-                Ok(Some((_, record))) => return Some(record),
-                Err(ReadError::Invalid(..)) => {}
-                Ok(None) | Err(_) => return None,
-            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! One record: named fields, in their order.
 
+use super::fault::Fault;
 use crate::output::short_key;
 use clap::ValueEnum;
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -11,15 +12,50 @@ use std::fmt;
 /// How many fields a message lists.
 const FIELDS_LISTED_MAX: usize = 100;
 
+/// How many objects may enclose a field that is suggested as a key.
+const SUGGESTED_DEPTH_MAX: usize = 3;
+
 /// The form of a file of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RecordFormat {
     /// A row of field names, then a row for each record
     Csv,
+    /// The same with tabs, where quotes are text and no cell holds a tab or a line end
+    TsvPlain,
+    /// The same with tabs, where quotes enclose cells, as spreadsheets write it
+    TsvQuoted,
     /// One JSON object a line
     Jsonl,
     /// One JSON array of objects
     Json,
+}
+
+impl RecordFormat {
+    /// Whether it has only cells, and so no nested fields.
+    pub(crate) fn is_table(self) -> bool {
+        !matches!(self, Self::Jsonl | Self::Json)
+    }
+
+    /// Fails if a record would not be read back as it is. The error completes a sentence about it.
+    pub(crate) fn check(self, record: &Record) -> Result<(), String> {
+        if self != Self::TsvPlain {
+            return Ok(());
+        }
+
+        let cells = record.cells()?;
+        let mut texts = record.names().chain(cells.iter().map(String::as_str));
+        if texts.any(|text| text.contains(['\t', '\r', '\n'])) {
+            return Err("holds a tab or a line end, which needs quotes".to_owned());
+        }
+        let is_blank = record
+            .names()
+            .chain(cells.iter().map(String::as_str))
+            .any(str::is_empty);
+        if cells.is_empty() || (cells.len() == 1 && is_blank) {
+            return Err("would be a blank line without quotes".to_owned());
+        }
+        Ok(())
+    }
 }
 
 /// Fields with distinct names.
@@ -31,7 +67,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    pub(crate) fn parse(json: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(json: &[u8]) -> Result<Self, Fault> {
         let mut parser = serde_json::Deserializer::from_slice(json);
         let record = parser
             .deserialize_map(RecordVisitor)
@@ -45,32 +81,82 @@ impl Record {
         self.fields.iter().map(|(name, _)| name.as_str())
     }
 
-    /// A field as a key: its text, or its number as it is written.
-    pub(crate) fn key(&self, name: &str) -> Result<String, String> {
-        let Some((_, value)) = self.fields.iter().find(|(known, _)| known == name) else {
-            return Err(no_such_field(name, self.names()));
+    /// A field as a key: its text, or its number as it is written. Unless a field has the whole
+    /// `path` as its name, a dot leads into a nested object.
+    pub(crate) fn key(&self, path: &str) -> Result<String, Fault> {
+        let why = match self.find(path).as_deref().map(key_of) {
+            Some(Ok(key)) => return Ok(key),
+            Some(Err(fault)) => format!("has no key: the field {} {fault}", short_key(path)),
+            None => no_such_field(path, self.names()),
         };
 
-        let fault = match value.get().as_bytes() {
-            b"null" | b"\"\"" => "is empty",
-            [b'"' | b'-' | b'0'..=b'9', ..] => return cell(value),
-            _ => "is neither text nor a number",
-        };
-        Err(format!("has no key: the field {} {fault}", short_key(name)))
+        // A shell turns `_id.$oid` into `_id.`.
+        let parent = format!("{}.", path.trim_end_matches('.'));
+        let mut paths = self.key_paths().into_iter();
+        Err(Fault::NoKey {
+            why,
+            field: path.to_owned(),
+            nested: paths.find(|nested| nested.starts_with(&parent)),
+        })
     }
 
-    /// Adds a key as the first field, unless the record has it already.
-    pub(crate) fn add_key(&mut self, name: &str, key: &str) -> Result<(), String> {
-        if self.names().all(|known| known != name) {
-            self.push_text(name, key)?;
-            self.fields.rotate_right(1);
-        } else if self.key(name).as_deref() != Ok(key) {
+    /// The paths of the first fields that can be keys.
+    pub(crate) fn key_paths(&self) -> Vec<String> {
+        let mut paths = Vec::new();
+        self.collect_key_paths("", 0, &mut paths);
+        paths
+    }
+
+    /// Adds a key as the first field, unless the record has it already. A table can hold no path,
+    /// so there a nested key gets a column of its own.
+    pub(crate) fn add_key(
+        &mut self,
+        path: &str,
+        key: &str,
+        format: RecordFormat,
+    ) -> Result<(), String> {
+        let held = self.find(path);
+        if held
+            .as_deref()
+            .is_some_and(|held| key_of(held).as_deref() != Ok(key))
+        {
             return Err(format!(
                 "has a field {} that is not its key",
-                short_key(name)
+                short_key(path)
             ));
         }
+
+        let is_nested = self.names().all(|name| name != path);
+        if held.is_none() || (is_nested && format.is_table()) {
+            self.push_text(path, key)?;
+            self.fields.rotate_right(1);
+        }
         Ok(())
+    }
+
+    fn find(&self, path: &str) -> Option<Box<RawValue>> {
+        if let Some((_, value)) = self.fields.iter().find(|(name, _)| name == path) {
+            return Some(value.clone());
+        }
+        self.fields.iter().find_map(|(name, value)| {
+            let rest = path.strip_prefix(name.as_str())?.strip_prefix('.')?;
+            Self::parse(value.get().as_bytes()).ok()?.find(rest)
+        })
+    }
+
+    fn collect_key_paths(&self, prefix: &str, depth: usize, paths: &mut Vec<String>) {
+        for (name, value) in &self.fields {
+            if paths.len() == FIELDS_LISTED_MAX {
+                return;
+            }
+            if key_of(value).is_ok() {
+                paths.push(format!("{prefix}{name}"));
+            } else if depth < SUGGESTED_DEPTH_MAX
+                && let Ok(nested) = Self::parse(value.get().as_bytes())
+            {
+                nested.collect_key_paths(&format!("{prefix}{name}."), depth + 1, paths);
+            }
+        }
     }
 
     /// The object on one line. Without white space, a record is the same value in every layout.
@@ -91,7 +177,7 @@ impl Record {
 
     /// Adds a field, whose name must be new.
     pub(super) fn push_text(&mut self, name: &str, text: &str) -> Result<(), String> {
-        let value = to_raw_value(text).map_err(|error| not_an_object(&error))?;
+        let value = to_raw_value(text).map_err(|error| error.to_string())?;
         self.fields.push((name.to_owned(), value));
         Ok(())
     }
@@ -132,13 +218,25 @@ pub(super) fn check_distinct<'a>(names: impl IntoIterator<Item = &'a str>) -> Re
 }
 
 /// Leaves out the parser's position, which counts from the record and not from the file's start.
-pub(super) fn not_an_object(error: &serde_json::Error) -> String {
+pub(super) fn not_an_object(error: &serde_json::Error) -> Fault {
     if error.is_data() {
-        return "is not a JSON object".to_owned();
+        return "is not a JSON object".into();
     }
     let message = error.to_string();
-    let cause = message.split(" at line ").next().unwrap_or_default();
-    format!("is not a JSON object ({cause})")
+    match message.split(" at line ").next().unwrap_or_default() {
+        // The parser has no other way to tell.
+        "invalid unicode code point" => Fault::NotText,
+        cause => format!("is not a JSON object ({cause})").into(),
+    }
+}
+
+/// The error completes a sentence about the field.
+fn key_of(value: &RawValue) -> Result<String, String> {
+    match value.get().as_bytes() {
+        b"null" | b"\"\"" => Err("is empty".to_owned()),
+        [b'"' | b'-' | b'0'..=b'9', ..] => cell(value),
+        _ => Err("is neither text nor a number".to_owned()),
+    }
 }
 
 /// A string's text, nothing for `null`, and the JSON of any other value.

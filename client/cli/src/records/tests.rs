@@ -1,11 +1,30 @@
 use super::*;
+use clap::ValueEnum;
+use encoding_rs::{Encoding, SHIFT_JIS, UTF_16LE, WINDOWS_1252};
 use proptest::prelude::*;
+use std::collections::BTreeMap;
 use std::io::Cursor;
 
 /// Each record or fault of a file whose key is `id`, as far as it can be read.
 fn read(file: impl AsRef<[u8]>) -> Vec<String> {
-    let input = Input::new(Box::new(Cursor::new(file.as_ref().to_vec()))).unwrap();
-    let mut reader = match RecordReader::open(input, None, &["id"]) {
+    read_as(file, None, &["id"])
+}
+
+fn input(file: impl AsRef<[u8]>, encoding: Option<&'static Encoding>) -> Result<Input, ReadError> {
+    Input::new(Box::new(Cursor::new(file.as_ref().to_vec())), encoding)
+}
+
+fn read_as(file: impl AsRef<[u8]>, format: Option<RecordFormat>, keys: &[&str]) -> Vec<String> {
+    let options = ReadOptions {
+        format,
+        key_fields: keys.to_vec(),
+        ..ReadOptions::default()
+    };
+    read_from(input(file, None), &options)
+}
+
+fn read_from(input: Result<Input, ReadError>, options: &ReadOptions<'_>) -> Vec<String> {
+    let mut reader = match input.and_then(|input| RecordReader::open(input, options)) {
         Ok(reader) => reader,
         Err(error) => return vec![format!("end: {error}")],
     };
@@ -69,8 +88,9 @@ fn a_ragged_row_is_named_by_its_line_with_any_line_end() {
 #[test]
 fn a_stray_quote_is_not_dropped_and_swallows_no_rows() {
     let fault = "line 2 has a quote that does not close at the end of its cell";
-    assert_eq!(read("id\n\"Big\" Al\n2"), [fault, r#"3 {"id":"2"}"#]);
-    assert_eq!(read("id\n\"cut"), [fault]);
+    let csv = |file| read_as(file, Some(RecordFormat::Csv), &["id"]);
+    assert_eq!(csv("id\n\"Big\" Al\n2"), [fault, r#"3 {"id":"2"}"#]);
+    assert_eq!(csv("id\n\"cut"), [fault]);
     for file in ["id,a\n1,\"x\n2,y\n", "id,a\n1,\"x\n2,\"y\"\n3,z\n"] {
         assert_eq!(
             read(file),
@@ -82,12 +102,27 @@ fn a_stray_quote_is_not_dropped_and_swallows_no_rows() {
 #[test]
 fn a_file_that_would_be_misread_is_refused() {
     for (file, fault) in [
-        (&b"id,a,a\n1,2,3"[..], "end: line 1 has two fields named a"),
+        (
+            &b"id,a,a,a(column 3)\n"[..],
+            "end: line 1 has two fields named",
+        ),
         (
             b"ID;a\n1;2",
             "end: line 1 has no field id (its fields: ID, a)",
         ),
-        (b"id\nK\xf6ln", "line 2 is not UTF-8"),
+        (b"id\nK\xf6ln", "line 2 has bytes that are not text"),
+        (
+            b"{\"id\":\"K\xf6ln\"}",
+            "line 1 has bytes that are not text",
+        ),
+        (
+            b"[{\"id\":\"K\xf6ln\"}]",
+            "end: line 1 (record 1) has bytes that",
+        ),
+        (
+            b"{\"rows\":[{\"id\":\"\xf6\"}]}",
+            "end: the file has bytes that",
+        ),
         (br#"{"id":1,"id":2}"#, "line 1 has two fields named id"),
         (b"{}{}", "line 1 is not a JSON object (trailing"),
         (b"[{}", "end: line 1 needs `,` or `]` after record 1"),
@@ -139,17 +174,169 @@ fn a_table_has_the_fields_of_all_its_records() {
     );
 }
 
+#[test]
+fn between_tabs_a_leading_quote_is_read_only_as_the_user_says() {
+    let file = "id\ttitle\n1\t7\" single\n2\t\"Heroes\"\n3\t\"Untitled\n4\tSingle 12\"\n";
+    let agreed = r#"2 {"id":"1","title":"7\" single"}"#;
+    for format in [None, Some(RecordFormat::Csv)] {
+        let found = read_as(file, format, &["id"]);
+        assert_eq!((found.len(), found[0].as_str()), (2, agreed));
+        assert!(found[1].starts_with("end: line 3 has a cell that begins with a quote"));
+    }
+
+    assert_eq!(
+        read_as(file, Some(RecordFormat::TsvPlain), &[]),
+        [
+            agreed,
+            r#"3 {"id":"2","title":"\"Heroes\""}"#,
+            r#"4 {"id":"3","title":"\"Untitled"}"#,
+            r#"5 {"id":"4","title":"Single 12\""}"#,
+        ]
+    );
+    assert_eq!(
+        read_as(file, Some(RecordFormat::TsvQuoted), &[]),
+        [
+            agreed,
+            r#"3 {"id":"2","title":"Heroes"}"#,
+            r#"4 {"id":"3","title":"Untitled\n4\tSingle 12"}"#,
+        ]
+    );
+
+    let one_column = read("id\n\"Heroes\"\n");
+    assert!(one_column[0].starts_with("end: line 2 has a cell that begins with a quote"));
+}
+
+#[test]
+fn without_key_fields_the_rows_choose_the_delimiter() {
+    for (file, first) in [
+        ("a,b,c;d\n1;2", r#"2 {"a,b,c":"1","d":"2"}"#),
+        ("a,b\tc\n1,2\t3", r#"2 {"a,b":"1,2","c":"3"}"#),
+        ("\"a\",\"b;c\"\n1,2;3", r#"2 {"a":"1","b;c":"2;3"}"#),
+        ("a|b\n1|2", r#"2 {"a":"1","b":"2"}"#),
+        ("#,a\n1,2", r##"2 {"#":"1","a":"2"}"##),
+        (
+            "a,b;c\n1,2;3",
+            "end: the file is a table with more than one possible delimiter",
+        ),
+    ] {
+        assert_eq!(read_as(file, None, &[]), [first]);
+    }
+}
+
+#[test]
+fn a_header_that_repeats_a_name_comes_back_as_it_was() {
+    let found = read("id,a,a,,\n1,2,3,4,5\n6,7,8\n9,0");
+    let full = r#"{"id":"1","a":"2","a(column 3)":"3","":"4","(column 5)":"5"}"#;
+    assert_eq!(
+        found,
+        [
+            &format!("2 {full}"),
+            r#"3 {"id":"6","a":"7","a(column 3)":"8","":"","(column 5)":""}"#,
+            "line 4 has 2 cells, but the header has 5",
+        ]
+    );
+    assert_eq!(write(RecordFormat::Csv, &[full]), "id,a,a,,\n1,2,3,4,5\n");
+}
+
+#[test]
+fn a_path_leads_to_a_nested_key_unless_a_field_has_that_name() {
+    let parse = |json: &str| Record::parse(json.as_bytes()).unwrap();
+    let nested = r#"{"_id":{"$oid":"5f"},"a":{"b":1,"c.d":{"e":2}},"a.b":3}"#;
+    for (path, key) in [("_id.$oid", "5f"), ("a.c.d.e", "2"), ("a.b", "3")] {
+        assert_eq!(parse(nested).key(path).unwrap(), key);
+    }
+    assert!(parse(nested).key("_id.$oid.x").is_err());
+
+    let exported = |key, format| {
+        let mut record = parse(r#"{"_id":{"$oid":"5f"}}"#);
+        record
+            .add_key("_id.$oid", key, format)
+            .map(|()| json(&record))
+    };
+    assert_eq!(
+        exported("5f", RecordFormat::Json).unwrap(),
+        r#"{"_id":{"$oid":"5f"}}"#
+    );
+    assert_eq!(
+        exported("5f", RecordFormat::Csv).unwrap(),
+        r#"{"_id.$oid":"5f","_id":{"$oid":"5f"}}"#
+    );
+    assert!(exported("other", RecordFormat::Json).is_err());
+}
+
+#[test]
+fn an_object_around_the_records_is_recognised_however_long_it_is() {
+    let wrapped = "end: the file is one JSON object, with its records in an array";
+    let long = format!(
+        r#"{{"n":2,"data":{{"rows":[{}{{}}]}}}}"#,
+        r#"{"id":1},"#.repeat(10_000)
+    );
+    assert_eq!(read(long), [wrapped]);
+
+    let order = r#"{"id":1,"parts":[{"id":2}]}"#;
+    assert_eq!(read_as(order, None, &[]), [wrapped]);
+    assert_eq!(read(order), [format!("1 {order}")]);
+    assert_eq!(read_as(order, Some(RecordFormat::Jsonl), &[]).len(), 1);
+    assert_eq!(read_as(format!("{order}\n{order}"), None, &[]).len(), 2);
+}
+
+#[test]
+fn bytes_that_are_invalid_in_their_encoding_spoil_only_their_record() {
+    let read =
+        |file: &[u8], encoding| read_from(input(file, Some(encoding)), &ReadOptions::default());
+    assert_eq!(
+        read(b"a\n\x95\x5c\n\x95\n\x93\xfa\n\x95", SHIFT_JIS),
+        [
+            r#"2 {"a":"表"}"#,
+            "line 3 has bytes that are not text in its encoding",
+            r#"4 {"a":"日"}"#,
+            "line 5 has bytes that are not text in its encoding",
+        ]
+    );
+    assert_eq!(read(b"a\n\x80", WINDOWS_1252), [r#"2 {"a":"€"}"#]);
+    assert_eq!(
+        read("\u{feff}a\n€".as_bytes(), WINDOWS_1252),
+        [r#"2 {"a":"€"}"#]
+    );
+    assert!(read("a\n€".as_bytes(), WINDOWS_1252)[0].contains("garbled"));
+}
+
+#[test]
+fn characters_survive_the_borders_of_all_buffers() {
+    let cell = "🦀é.".repeat(2_001);
+    let text = format!("a\n{}", format!("{cell}\n").repeat(6));
+    let file: Vec<_> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let expected = (2..8).map(|line| format!(r#"{line} {{"a":"{cell}"}}"#));
+    assert_eq!(
+        read_from(input(file, Some(UTF_16LE)), &ReadOptions::default()),
+        Vec::from_iter(expected)
+    );
+}
+
 proptest! {
     #[test]
     fn records_of_text_are_read_as_they_were_written(
-        rows in prop::collection::vec(prop::array::uniform2("[a0é ,;\t\r\n\"\\\\]{0,6}"), 0..5),
+        names in prop::collection::btree_set("[a ,;|#\\[\"\t]{0,2}", 1..4),
+        rows in prop::collection::vec(prop::array::uniform3("[a0é ,;|\"\\\\]{0,4}[a\t\r\n]?"), 0..4),
     ) {
-        let record = |[a, id]: &[String; 2]| serde_json::json!({ "a": a, "id": id }).to_string();
-        let records: Vec<_> = rows.iter().map(record).collect();
-        for format in [RecordFormat::Csv, RecordFormat::Jsonl, RecordFormat::Json] {
-            let found = read(write(format, &records));
-            let found: Vec<_> = found.iter().map(|text| text.split_once(' ').unwrap().1).collect();
-            prop_assert_eq!(&found, &records);
+        let record = |cells: &[String; 3]| {
+            let fields: BTreeMap<_, _> = names.iter().zip(cells).collect();
+            serde_json::to_string(&fields).unwrap()
+        };
+        for &format in RecordFormat::value_variants() {
+            let fits = |json: &String| format.check(&Record::parse(json.as_bytes()).unwrap()).is_ok();
+            let records: Vec<_> = rows.iter().map(record).filter(fits).collect();
+            let file = write(format, &records);
+            let found = |format| {
+                let found = read_as(&file, format, &[]);
+                Vec::from_iter(found.iter().map(|text| text.split_once(' ').unwrap().1.to_owned()))
+            };
+            prop_assert_eq!(&found(Some(format)), &records, "{:?}", file);
+
+            // Only tabs and a single column leave the meaning of quotes open.
+            if names.len() > 1 && !matches!(format, RecordFormat::TsvPlain | RecordFormat::TsvQuoted) {
+                prop_assert_eq!(&found(None), &records, "{:?}", file);
+            }
         }
     }
 }

@@ -1,6 +1,9 @@
 //! Writes records of any form, one at a time.
 
+use super::dialect::DELIMITERS;
+use super::header::header_cells;
 use super::record::{Record, RecordFormat};
+use csv::QuoteStyle;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
 use tempfile::SpooledTempFile;
@@ -19,16 +22,24 @@ pub(crate) enum RecordWriter {
 
 impl RecordWriter {
     pub(crate) fn new(format: RecordFormat) -> Self {
-        match format {
-            RecordFormat::Csv => Self::Csv(CsvTable {
+        let table = |delimiter, quotes| {
+            Self::Csv(CsvTable {
+                delimiter,
+                quotes,
                 columns: BTreeMap::new(),
                 rows: BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX)),
-            }),
+            })
+        };
+        match format {
+            RecordFormat::Csv => table(b',', QuoteStyle::Necessary),
+            RecordFormat::TsvPlain => table(b'\t', QuoteStyle::Never),
+            RecordFormat::TsvQuoted => table(b'\t', QuoteStyle::Necessary),
             RecordFormat::Jsonl => Self::Lines,
             RecordFormat::Json => Self::Array { is_empty: true },
         }
     }
 
+    /// The record must have passed [`RecordFormat::check`].
     pub(crate) fn write(&mut self, record: &Record, out: &mut dyn Write) -> Result<(), WriteError> {
         match self {
             Self::Csv(table) => table.push(record)?,
@@ -66,6 +77,8 @@ pub(crate) enum WriteError {
 
 /// Any record may add a column, so the rows wait until the header is known.
 pub(crate) struct CsvTable {
+    delimiter: u8,
+    quotes: QuoteStyle,
     /// The position of each column, by its name.
     columns: BTreeMap<String, usize>,
     /// A line for each row, with a JSON array of its cells. It lacks the columns that came later.
@@ -99,22 +112,35 @@ impl CsvTable {
         if header.is_empty() {
             return Ok(());
         }
-        out.write_all(&csv_row(&header)?)?;
+
+        // An import recognises the form of a file by its header.
+        let is_misleading = |name: &String| {
+            name.trim_start().starts_with(['{', '[', '#', '\u{feff}'])
+                || name.bytes().any(|byte| DELIMITERS.contains(&byte))
+        };
+        let quotes = match self.delimiter == b',' && header.iter().any(is_misleading) {
+            true => QuoteStyle::Always,
+            false => self.quotes,
+        };
+        out.write_all(&csv_row(&header_cells(&header), self.delimiter, quotes)?)?;
 
         let mut rows = self.rows.into_inner()?;
         rows.rewind()?;
         for line in BufReader::new(rows).lines() {
             let mut row: Vec<String> = serde_json::from_str(&line?)?;
             row.resize(header.len(), String::new());
-            out.write_all(&csv_row(&row)?)?;
+            out.write_all(&csv_row(&row, self.delimiter, self.quotes)?)?;
         }
         Ok(())
     }
 }
 
 /// Each row is one write, so that the output can escape whole characters for a terminal.
-fn csv_row(cells: &[String]) -> io::Result<Vec<u8>> {
-    let mut writer = csv::Writer::from_writer(Vec::new());
+fn csv_row(cells: &[String], delimiter: u8, quotes: QuoteStyle) -> io::Result<Vec<u8>> {
+    let mut writer = csv::WriterBuilder::new()
+        .delimiter(delimiter)
+        .quote_style(quotes)
+        .from_writer(Vec::new());
     writer.write_record(cells)?;
     writer.into_inner().map_err(csv::IntoInnerError::into_error)
 }

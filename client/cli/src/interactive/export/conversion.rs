@@ -24,6 +24,7 @@ pub(super) struct RecordOptions {
 
 pub(super) struct Conversion<'a> {
     options: &'a RecordOptions,
+    format: RecordFormat,
     writer: RecordWriter,
     /// How many of the items have a time of expiry.
     expiring: u64,
@@ -32,9 +33,11 @@ pub(super) struct Conversion<'a> {
 impl<'a> Conversion<'a> {
     /// `None` for the lossless form.
     pub(super) fn new(options: &'a RecordOptions) -> Option<Self> {
+        let format = options.format?;
         Some(Self {
             options,
-            writer: RecordWriter::new(options.format?),
+            format,
+            writer: RecordWriter::new(format),
             expiring: 0,
         })
     }
@@ -42,7 +45,9 @@ impl<'a> Conversion<'a> {
     /// Fails if the item is no record.
     pub(super) fn record(&self, line: &Line) -> Result<Record, Failure> {
         let parsed = match line.v.as_slice() {
-            [Value::Data(data)] if str::from_utf8(data).is_ok() => Record::parse(data),
+            [Value::Data(data)] if str::from_utf8(data).is_ok() => {
+                Record::parse(data).map_err(|fault| fault.to_string())
+            }
             [Value::Data(_)] => Err("holds binary data".to_owned()),
             [Value::Tombstone] => Err("is deleted".to_owned()),
             several => Err(format!("holds {} concurrent values", several.len())),
@@ -54,11 +59,15 @@ impl<'a> Conversion<'a> {
             (&self.options.pk_field, &line.pk),
         ] {
             if let Some(field) = field {
-                record.add_key(field, key).map_err(|why| {
+                record.add_key(field, key, self.format).map_err(|why| {
                     unfit(line, &why).with_hint("Choose another name for the key's field.")
                 })?;
             }
         }
+
+        self.format.check(&record).map_err(|why| {
+            unfit(line, &why).with_hint("Export with `--format tsv-quoted` instead.")
+        })?;
         Ok(record)
     }
 

@@ -16,14 +16,14 @@ use indicatif::ProgressBar;
 use k2v_client::{Bucket, KeyRange};
 use std::path::{Path, PathBuf};
 
-/// Export a bucket, or some partitions, as JSON or CSV
+/// Export a bucket, or some partitions, as JSON, CSV or TSV
 ///
 /// By default the form is lossless. Each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]},
 /// in the order of the keys, with all concurrent values.
 ///
 /// --format writes records for jq and spreadsheets instead: only the values, without times of
-/// expiry. An item that is not one JSON object is an error. CSV has a column for every field, with
-/// nothing for null and JSON for nested values.
+/// expiry. An item that is not one JSON object is an error. A table has a column for every field,
+/// with nothing for null and JSON for nested values. All forms are UTF-8.
 ///
 /// With --file NAME, the export is written to NAME.partial and renamed when it is complete.
 /// NAME.partial.run records its source. An interrupted export resumes when the same command is run

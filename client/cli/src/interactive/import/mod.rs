@@ -1,17 +1,21 @@
 //! `import`: an export, or ordinary records, into a bucket.
 
+mod advice;
 mod seen_keys;
 mod source;
+mod survey;
 
+use self::advice::Advice;
 use self::seen_keys::SeenKeys;
-use self::source::{RecordOptions, Source, expect_export};
-use crate::encoding::foreign;
+use self::source::{RecordOptions, Source};
+use self::survey::expect_export;
 use crate::failure::{Exit, Failure};
 use crate::output::{Format, Line, count, short_key};
-use crate::records::{Input, Place, ReadError};
+use crate::records::{Fault, Input, Place, ReadError};
 use crate::session::Session;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use encoding_rs::Encoding;
 use indicatif::ProgressBar;
 use k2v_client::{BatchInsert, BatchRead, Bucket, Item, ItemLimits, Value};
 use k2v_copy::{Change, OnRefusal, Refusal, ValueSet, WriteFailure, Writer, read_all};
@@ -20,14 +24,15 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 
-/// Import an export, or records from CSV or JSON
+/// Import an export, or records from CSV, TSV or JSON
 ///
 /// In an export, each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]}. A key that occurs in
 /// several lines is imported once for each, in their order.
 ///
-/// With --sk-field, the file holds records: CSV, JSON lines or a JSON array. Each is stored as a
-/// JSON object. A CSV's first row names the fields, between commas, semicolons or tabs, and every
-/// cell stays text. A record that repeats a key is invalid, unless --existing is merge.
+/// With --sk-field or --sk-row-number, the file holds records: CSV, TSV, JSON lines or a JSON
+/// array. Each is stored as a JSON object. A table's first row names the fields, and every cell
+/// stays text. Between tabs, a cell that begins with a quote needs --format tsv-plain or
+/// tsv-quoted. A record that repeats a key is invalid, unless --existing is merge.
 ///
 /// Existing items are compared first and skipped if they are equal. So an import is idempotent, and
 /// an interrupted one resumes when it is run again.
@@ -35,8 +40,8 @@ use std::io::{self, IsTerminal, Read};
 /// Only acknowledged writes are counted as written. A line that is invalid, or that the server
 /// refuses, is reported and ends the import, or is skipped with --skip-errors; the exit code is 1
 /// in both cases. With `-o json` or `jsonl`, the output is a line {"skipped":LINE,…} for each such
-/// line and one with the counts.
-#[derive(Debug, Args)]
+/// line and one with the counts. In a JSON array, "record" is the number of the skipped element.
+#[derive(Clone, Debug, Args)]
 pub(crate) struct Import {
     /// The file; - is the standard input
     #[arg(default_value = "-")]
@@ -52,27 +57,44 @@ pub(crate) struct Import {
     /// permission to write, quotas or the limits on concurrent values
     #[arg(short = 'n', long)]
     dry_run: bool,
+    /// The file's encoding, such as windows-1252, shift_jis or utf-16le. A byte order mark outranks
+    /// it [default: utf-8]
+    #[arg(long, value_name = "NAME", value_parser = encoding)]
+    encoding: Option<&'static Encoding>,
     #[command(flatten)]
     records: RecordOptions,
 }
 
-/// How many line numbers a message lists.
+fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(name.as_bytes()).ok_or(
+        "it must be an encoding that browsers know, such as windows-1252; `iconv` converts others",
+    )
+}
+
+/// How many numbers of skipped lines a message lists.
 const LINES_LISTED_MAX: usize = 20;
 
-/// The hint for a line that is invalid or refused.
+/// The hint for a line that is refused.
 const SKIP: &str = "`import --skip-errors` skips such lines and continues.";
 
-/// The hint for a repeated key.
-const REPEATED: &str = "Choose fields that differ in each record. Or add --skip-errors to keep the first \
-    record of each key, or --existing merge to keep all as concurrent values.";
-
 /// The hint for a fault that hides where the next record begins.
-const REST_UNREAD: &str = "The rest of the input is not imported, even with --skip-errors. \
-    Correct it and run the import again.";
+const REST_UNREAD: &str = "The rest of the input is not imported, even with --skip-errors.";
+
+/// The hint for items that differ from those in the bucket.
+const KEPT: &str = "Start the import again with --existing replace, missing, keep or merge.";
+
+/// The same for numbered records, whose keys are those of any other file.
+const KEPT_NUMBERS: &str = "The numbers of every file begin at 1, so another file needs another partition. \
+    For a newer version of the same file, add --existing replace.";
+
+/// The hint for a file that is not found.
+const NOT_FOUND: &str = "If k2v-cli runs in a container, it sees only the container's files. \
+    Pass the file as the standard input instead: `k2v-cli import < FILE`.";
 
 /// An import in progress.
 struct Run<'a> {
     import: &'a Import,
+    advice: Advice,
     session: &'a mut Session,
     bucket: Bucket,
     bar: ProgressBar,
@@ -82,9 +104,39 @@ struct Run<'a> {
     /// `None` if keys may repeat.
     seen: Option<SeenKeys>,
     group: Group,
+    /// The places of the group that was applied last. The writer numbers its items by their index.
+    places: Vec<Place>,
     tally: Tally,
-    /// The numbers of the skipped lines.
-    skipped: Vec<u64>,
+    skipped: Skipped,
+}
+
+/// The lines that were skipped. There may be millions.
+#[derive(Default)]
+struct Skipped {
+    count: u64,
+    /// The first few, in their order.
+    listed: Vec<Place>,
+    first_fault: Option<Fault>,
+}
+
+impl Skipped {
+    fn add(&mut self, place: Place) {
+        // The server's refusals arrive after the faults of later lines.
+        self.count += 1;
+        self.listed.push(place);
+        self.listed.sort_by_key(|place| place.number());
+        self.listed.truncate(LINES_LISTED_MAX);
+    }
+
+    fn summary(&self) -> Option<String> {
+        let amount = count(self.count, self.listed.first()?.unit());
+        let numbers = self.listed.iter().map(|place| place.number().to_string());
+        let mut numbers = Vec::from_iter(numbers);
+        if self.count > LINES_LISTED_MAX as u64 {
+            numbers.push("…".to_owned());
+        }
+        Some(format!("{amount} not imported: {}", numbers.join(", ")))
+    }
 }
 
 impl Import {
@@ -98,6 +150,7 @@ impl Import {
     }
 
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        self.records.check()?;
         let bucket = session.persistent_bucket()?;
         if self.file == "-" && io::stdin().is_terminal() {
             session
@@ -106,11 +159,21 @@ impl Import {
         }
         let (file, length) = open(&self.file)?;
         let bar = session.terminal.byte_bar(length);
-        let source = self.source(Box::new(bar.wrap_read(file)))?;
 
-        // A merge replaces nothing.
+        let globals = &session.globals;
+        let advice = Advice::new(&self, globals.options.or_short(&globals.short));
+        let input = Input::new(Box::new(bar.wrap_read(file)), self.encoding)
+            .map_err(|error| self.unreadable(error, &advice))?;
+        let advice = advice.with_encoding(input.encoding());
+        if !self.records.are_given() {
+            expect_export(&input, &advice)?;
+        }
+        let source =
+            Source::open(input, &self.records).map_err(|error| self.unreadable(error, &advice))?;
+
+        // A merge replaces nothing, and numbers do not repeat.
         let needs_distinct_keys =
-            self.records.are_given() && self.existing != Some(Existing::Merge);
+            self.records.sk_field.is_some() && self.existing != Some(Existing::Merge);
         let on_refusal = if self.skip_errors {
             OnRefusal::Continue
         } else {
@@ -124,6 +187,7 @@ impl Import {
 
         let mut run = Run {
             import: &self,
+            advice,
             bar,
             session,
             writer: Writer::new(bucket.clone(), on_refusal),
@@ -131,8 +195,9 @@ impl Import {
             limits,
             seen: needs_distinct_keys.then(SeenKeys::new),
             group: Group::default(),
+            places: Vec::new(),
             tally: Tally::default(),
-            skipped: Vec::new(),
+            skipped: Skipped::default(),
         };
 
         let done = run.read(source).await;
@@ -140,33 +205,17 @@ impl Import {
         run.report(done)
     }
 
-    fn source(&self, file: Box<dyn Read>) -> Result<Source<'_>, Failure> {
-        let input = Input::new(file).map_err(|error| self.unreadable(error.into()))?;
-        if let Some(foreign) = foreign(input.head()) {
-            return Err(Failure::other(format!("{} is {foreign}", self.name())));
-        }
-        if !self.records.are_given() {
-            expect_export(&input, &self.file)?;
-        }
-        Source::open(input, &self.records).map_err(|error| self.unreadable(error))
-    }
-
-    fn unreadable(&self, error: ReadError) -> Failure {
-        match error {
+    fn unreadable(&self, error: ReadError, advice: &Advice) -> Failure {
+        let remedy = error.fault().and_then(|fault| advice.remedy(fault, false));
+        let failure = match error {
             ReadError::Io(error) => Failure::io(format!("read {}", self.name()))(error),
+            ReadError::Unreadable(fault) => Failure::other(format!("{} {fault}", self.name())),
             error => Failure::other(error.to_string()),
-        }
-    }
-
-    fn hint_for_invalid(&self, place: Place) -> String {
-        let other_cause = match place.line {
-            1 if self.records.are_given() => {
-                " JSON must be one array of records, or have one record on each line."
-            }
-            1 => " A file of ordinary records needs --pk and --sk-field.",
-            _ => "",
         };
-        format!("Correct the line. {SKIP}{other_cause}")
+        match remedy {
+            Some(remedy) => failure.with_hint(remedy),
+            None => failure,
+        }
     }
 }
 
@@ -176,41 +225,57 @@ impl Run<'_> {
             match source.read() {
                 Ok(Some((place, line))) => self.take(place, line).await?,
                 Ok(None) => return self.apply().await,
-                Err(ReadError::Invalid(place, why)) => {
-                    let hint = self.import.hint_for_invalid(place);
-                    self.reject(place, &why, &hint).await?;
-                }
+                Err(ReadError::Invalid(place, fault)) => self.reject(place, fault).await?,
                 Err(error) => {
                     self.apply().await?;
-                    return Err(self.import.unreadable(error).with_hint(REST_UNREAD));
+                    let failure = self.import.unreadable(error, &self.advice);
+                    let next_step = failure.hint();
+                    let next_step = next_step
+                        .as_deref()
+                        .unwrap_or("Correct it and run the import again.");
+                    return Err(failure.with_hint(format!("{REST_UNREAD} {next_step}")));
                 }
             }
         }
     }
 
     /// Skips an invalid line, or ends the import after the lines before it.
-    async fn reject(&mut self, place: Place, why: &str, hint: &str) -> Result<(), Failure> {
-        let message = format!("{place} {why}");
+    async fn reject(&mut self, place: Place, fault: Fault) -> Result<(), Failure> {
+        let message = format!("{place} {fault}");
         if self.import.skip_errors {
-            return self.skip(place.line, &message);
+            self.skipped.first_fault.get_or_insert(fault);
+            return self.skip(place, &message);
         }
         self.apply().await?;
-        Err(Failure::other(message).with_hint(hint))
+
+        let mut hints = Vec::from_iter(self.remedy(&fault));
+        if place.line == 1 && !self.import.records.are_given() {
+            let purpose = "If the file holds ordinary records, and is no export";
+            hints.push(self.advice.numbered().offer(purpose));
+        }
+        // Some faults are those of all records, of which skipping would leave none.
+        let is_general =
+            matches!(fault, Fault::NoKey { .. } | Fault::Unclosed) && self.places.is_empty();
+        if !is_general {
+            hints.push(self.advice.skipping());
+        }
+        Err(Failure::other(message).with_hint(hints.join("\n")))
+    }
+
+    fn remedy(&self, fault: &Fault) -> Option<String> {
+        let has_items = self.writer.acknowledged + self.tally.unchanged > 0;
+        self.advice.remedy(fault, has_items)
     }
 
     async fn take(&mut self, place: Place, line: Line) -> Result<(), Failure> {
-        let number = place.line;
         if let Some(seen) = &mut self.seen {
             let first = seen
-                .insert(&line.pk, &line.sk, number)
+                .insert(&line.pk, &line.sk, place.number())
                 .map_err(Failure::io("keep the keys in a temporary file in TMPDIR"))?;
             if let Some(first) = first {
-                let why = format!(
-                    "repeats the key {} / {} of line {first}",
-                    short_key(&line.pk),
-                    short_key(&line.sk)
-                );
-                return self.reject(place, &why, REPEATED).await;
+                let key = format!("{} / {}", short_key(&line.pk), short_key(&line.sk));
+                let first = format!("{} {first}", place.unit());
+                return self.reject(place, Fault::Repeated { key, first }).await;
             }
         }
 
@@ -218,20 +283,25 @@ impl Run<'_> {
         if self.group.is_full() || self.group.holds(&line) {
             self.apply().await?;
         }
-        self.group.push(Numbered { number, line });
+        self.group.push(place, line);
         Ok(())
     }
 
     /// Compares the group with the stored items, and writes those that differ.
     async fn apply(&mut self) -> Result<(), Failure> {
-        let items = std::mem::take(&mut self.group).items;
-        let queries: Vec<_> = items
+        let Group { lines, places, .. } = std::mem::take(&mut self.group);
+        if lines.is_empty() {
+            return Ok(());
+        }
+        self.places = places;
+
+        let queries: Vec<_> = lines
             .iter()
-            .map(|item| BatchRead::item(&item.line.pk, &item.line.sk).tombstones())
+            .map(|line| BatchRead::item(&line.pk, &line.sk).tombstones())
             .collect();
         let pages = read_all(&self.bucket, &queries).await?;
 
-        for (Numbered { number, line }, page) in items.into_iter().zip(pages) {
+        for (number, (line, page)) in (0..).zip(lines.into_iter().zip(pages)) {
             let page = match page {
                 Ok(page) => page,
                 Err(error) => {
@@ -241,7 +311,12 @@ impl Run<'_> {
                         sk: line.sk,
                         error,
                     };
-                    self.writer.refuse(refusal)?;
+                    if !self.import.skip_errors {
+                        // The import ends here, after the lines before this one.
+                        self.flush().await?;
+                    }
+                    let refused = self.writer.refuse(refusal);
+                    refused.map_err(|failure| self.explain(failure))?;
                     continue;
                 }
             };
@@ -255,12 +330,50 @@ impl Run<'_> {
                 Plan::Unchanged => self.tally.unchanged += 1,
                 Plan::Kept => self.tally.kept += 1,
                 Plan::Write(writes) if self.import.dry_run => self.foresee(number, &writes)?,
-                Plan::Write(writes) => self.writer.push(Change { number, writes }).await?,
+                Plan::Write(writes) => {
+                    let pushed = self.writer.push(Change { number, writes }).await;
+                    pushed.map_err(|failure| self.explain(failure))?;
+                }
             }
         }
 
-        self.writer.flush().await?;
+        self.flush().await?;
         self.skip_refused()
+    }
+
+    async fn flush(&mut self) -> Result<(), Failure> {
+        let flushed = self.writer.flush().await;
+        flushed.map_err(|failure| self.explain(failure))
+    }
+
+    /// The place of an item, by the number that the writer has for it.
+    fn place(&self, number: u64) -> Place {
+        self.places[number as usize]
+    }
+
+    /// Describes a refused item and the reason, as part of a sentence.
+    fn describe(&self, refusal: &Refusal) -> String {
+        format!(
+            "{}, item {} / {}: {}",
+            self.place(refusal.number),
+            short_key(&refusal.pk),
+            short_key(&refusal.sk),
+            refusal.error
+        )
+    }
+
+    fn explain(&self, failure: WriteFailure) -> Failure {
+        match failure {
+            WriteFailure::Failed(error) => Failure::write(error),
+            WriteFailure::Refused(refusal) => {
+                let message = self.describe(&refusal);
+                let hint = Failure::write(refusal.error)
+                    .hint()
+                    .map(|hint| hint + " ")
+                    .unwrap_or_default();
+                Failure::Explained(Box::new((Exit::Other, message))).with_hint(hint + SKIP)
+            }
+        }
     }
 
     /// Counts a line of a dry run as written, unless a value is too large for the server.
@@ -274,11 +387,12 @@ impl Run<'_> {
             return Ok(());
         };
 
+        let place = self.place(number);
         let message = format!(
-            "line {number} has a value of {bytes} bytes, but the server's `value_bytes_max` is {max}"
+            "{place} has a value of {bytes} bytes, but the server's `value_bytes_max` is {max}"
         );
         if self.import.skip_errors {
-            return self.skip(number, &message);
+            return self.skip(place, &message);
         }
         Err(Failure::other(message).with_hint(SKIP))
     }
@@ -286,16 +400,17 @@ impl Run<'_> {
     fn skip_refused(&mut self) -> Result<(), Failure> {
         std::mem::take(&mut self.writer.refused)
             .into_iter()
-            .try_for_each(|refusal| self.skip(refusal.number, &describe(&refusal)))
+            .try_for_each(|refusal| self.skip(self.place(refusal.number), &self.describe(&refusal)))
     }
 
-    fn skip(&mut self, number: u64, why: &str) -> Result<(), Failure> {
-        self.skipped.push(number);
+    fn skip(&mut self, place: Place, why: &str) -> Result<(), Failure> {
+        self.skipped.add(place);
         if self.is_json() {
-            return self
-                .session
-                .out
-                .json_line(&json!({ "skipped": number, "message": why }));
+            let mut skipped = json!({ "skipped": place.line, "message": why });
+            if let Some(element) = place.element {
+                skipped["record"] = element.into();
+            }
+            return self.session.out.json_line(&skipped);
         }
         self.bar.suspend(|| self.session.terminal.error(why));
         Ok(())
@@ -311,7 +426,7 @@ impl Run<'_> {
                 "written": self.tally.written,
                 "unchanged": self.tally.unchanged,
                 "kept": self.tally.kept,
-                "skipped": self.skipped.len(),
+                "skipped": self.skipped.count,
             }))?;
         }
 
@@ -325,14 +440,14 @@ impl Run<'_> {
         } else {
             format!(", {} kept", self.tally.kept)
         };
-        let skipped = if self.skipped.is_empty() {
+        let skipped = if self.skipped.count == 0 {
             String::new()
         } else {
-            format!(", {} skipped", self.skipped.len())
+            format!(", {} skipped", self.skipped.count)
         };
         self.session.terminal.remark(&format!(
             "{} read: {} {did}, {} the same already{kept}{skipped}",
-            count(self.tally.total() + self.skipped.len() as u64, "item"),
+            count(self.tally.total() + self.skipped.count, "item"),
             self.tally.written,
             self.tally.unchanged
         ));
@@ -349,7 +464,15 @@ impl Run<'_> {
         if let Err(failure) = done {
             let unknown = self.writer.unacknowledged();
             if let (Some(first), Some(last)) = (unknown.first(), unknown.last()) {
-                terminal.remark(&format!("Lines {first} to {last} were not acknowledged."));
+                let first = self.place(*first);
+                let last = self.place(*last).number();
+                let units = if first.element.is_some() {
+                    "Records"
+                } else {
+                    "Lines"
+                };
+                let first = first.number();
+                terminal.remark(&format!("{units} {first} to {last} were not acknowledged."));
             }
             if failure.is_transient() {
                 terminal.remark("Start the same import again: it resumes where this one stopped.");
@@ -359,67 +482,22 @@ impl Run<'_> {
 
         if self.import.existing.is_none() && self.tally.kept > 0 {
             let kept = count(self.tally.kept, "item");
-            return Err(Failure::other(format!(
-                "{kept} not imported: the bucket holds other values"
-            ))
-            .with_hint(
-                "Start the import again with --existing replace, missing, keep or merge."
-                    .to_owned(),
-            ));
+            let message = format!("{kept} not imported: the bucket holds other values");
+            let hint = match self.import.records.sk_row_number {
+                true => KEPT_NUMBERS,
+                false => KEPT,
+            };
+            return Err(Failure::other(message).with_hint(hint));
         }
 
-        if self.skipped.is_empty() {
+        let Some(summary) = self.skipped.summary() else {
             return Ok(());
-        }
-        self.skipped.sort_unstable();
-        let listed: Vec<_> = self
-            .skipped
-            .iter()
-            .take(LINES_LISTED_MAX)
-            .map(u64::to_string)
-            .collect();
-        let dots = if self.skipped.len() > LINES_LISTED_MAX {
-            ", …"
-        } else {
-            ""
         };
-        Err(Failure::other(format!(
-            "{} not imported: {}{dots}",
-            count(self.skipped.len() as u64, "line"),
-            listed.join(", ")
-        )))
-    }
-}
-
-/// Describes a refused item and the reason, as part of a sentence.
-fn describe(
-    Refusal {
-        number,
-        pk,
-        sk,
-        error,
-    }: &Refusal,
-) -> String {
-    format!(
-        "line {number}, item {} / {}: {error}",
-        short_key(pk),
-        short_key(sk)
-    )
-}
-
-impl From<WriteFailure> for Failure {
-    fn from(failure: WriteFailure) -> Self {
-        match failure {
-            WriteFailure::Failed(error) => Self::write(error),
-            WriteFailure::Refused(refusal) => {
-                let message = describe(&refusal);
-                let hint = Self::write(refusal.error)
-                    .hint()
-                    .map(|hint| hint + " ")
-                    .unwrap_or_default();
-                Self::Explained(Box::new((Exit::Other, message))).with_hint(hint + SKIP)
-            }
-        }
+        let first_fault = self.skipped.first_fault.as_ref();
+        Err(match first_fault.and_then(|fault| self.remedy(fault)) {
+            Some(remedy) => Failure::other(summary).with_hint(remedy),
+            None => Failure::other(summary),
+        })
     }
 }
 
@@ -428,7 +506,14 @@ fn open(path: &str) -> Result<(Box<dyn Read>, Option<u64>), Failure> {
     if path == "-" {
         return Ok((Box::new(io::stdin()), None));
     }
-    let file = File::open(path).map_err(Failure::io(format!("open {path}")))?;
+    let file = File::open(path).map_err(|error| {
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        let failure = Failure::io(format!("open {path}"))(error);
+        match is_missing {
+            true => failure.with_hint(NOT_FOUND),
+            false => failure,
+        }
+    })?;
     let metadata = file
         .metadata()
         .map_err(Failure::io(format!("read the metadata of {path}")))?;
@@ -442,32 +527,27 @@ const ITEMS_MAX: usize = 500;
 /// How many bytes of values are compared at a time.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// An item with its line number.
-struct Numbered {
-    number: u64,
-    line: Line,
-}
-
 /// Items with distinct keys.
 #[derive(Default)]
 struct Group {
-    items: Vec<Numbered>,
+    lines: Vec<Line>,
+    /// The place of each line.
+    places: Vec<Place>,
     keys: BTreeSet<(String, String)>,
     bytes: usize,
 }
 
 impl Group {
-    fn push(&mut self, item: Numbered) {
-        self.bytes += item
-            .line
+    fn push(&mut self, place: Place, line: Line) {
+        self.bytes += line
             .v
             .iter()
             .filter_map(Value::data)
             .map(Bytes::len)
             .sum::<usize>();
-        self.keys
-            .insert((item.line.pk.clone(), item.line.sk.clone()));
-        self.items.push(item);
+        self.keys.insert((line.pk.clone(), line.sk.clone()));
+        self.lines.push(line);
+        self.places.push(place);
     }
 
     /// Whether there is an item of the same key.
@@ -476,7 +556,7 @@ impl Group {
     }
 
     fn is_full(&self) -> bool {
-        self.items.len() >= ITEMS_MAX || self.bytes >= BYTES_MAX
+        self.lines.len() >= ITEMS_MAX || self.bytes >= BYTES_MAX
     }
 }
 
@@ -489,7 +569,7 @@ pub(crate) enum Existing {
     Missing,
     /// Keep it unchanged, also if it is deleted
     Keep,
-    /// Add the imported values as concurrent ones, to resolve later
+    /// Add the imported values as concurrent ones, to resolve later; replace it if it is deleted
     Merge,
 }
 
@@ -532,9 +612,11 @@ pub(crate) fn plan(wanted: &Line, held: Option<&Item>, existing: Existing) -> Pl
     let is_new = |write: &BatchInsert| have.values().iter().all(|(held, _)| *held != write.value);
     let writes: Vec<_> = match (held, existing) {
         (None, _) => write(None),
-        (Some(item), Existing::Missing) if !item.is_tombstone() => return Plan::Kept,
-        (Some(item), Existing::Replace | Existing::Missing) => write(Some(&item.token)),
-        (Some(_), Existing::Keep) => return Plan::Kept,
+        (Some(item), Existing::Missing | Existing::Merge) if item.is_tombstone() => {
+            write(Some(&item.token))
+        }
+        (Some(item), Existing::Replace) => write(Some(&item.token)),
+        (Some(_), Existing::Missing | Existing::Keep) => return Plan::Kept,
         (Some(_), Existing::Merge) => write(None).into_iter().filter(is_new).collect(),
     };
     if writes.is_empty() {
@@ -596,7 +678,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mode_missing_fills_absent_and_deleted_items_only() {
+    fn a_deleted_item_is_filled_like_an_absent_one() {
         check(&["a"], None, Existing::Missing, &["a"]);
         check(&["a"], Some(&["newer"]), Existing::Missing, &[]);
         let deleted = Item {
@@ -604,10 +686,12 @@ mod tests {
             ..item(&[])
         };
         let write = BatchInsert::new("p", "s", "a").token(&"tok".into());
-        assert_eq!(
-            plan(&line(&["a"]), Some(&deleted), Existing::Missing),
-            Plan::Write(vec![write])
-        );
+        for existing in [Existing::Missing, Existing::Merge] {
+            assert_eq!(
+                plan(&line(&["a"]), Some(&deleted), existing),
+                Plan::Write(vec![write.clone()])
+            );
+        }
     }
 
     #[test]

@@ -40,7 +40,8 @@ impl SeenKeys {
         }
     }
 
-    /// Adds a key, or returns the line on which it was first seen.
+    /// Adds a key, or returns the line on which it was first seen. In a JSON array, the number of
+    /// a record stands for its line.
     pub(super) fn insert(&mut self, pk: &str, sk: &str, line: u64) -> io::Result<Option<u64>> {
         let [low, high] = self
             .hashers

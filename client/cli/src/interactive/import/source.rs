@@ -1,55 +1,88 @@
 //! The items of an import: the lines of an export, or records with the keys that the user names.
 
-use crate::encoding::without_mark;
 use crate::failure::Failure;
-use crate::output::{Line, quoted};
+use crate::output::Line;
 use crate::records::{
-    Input, Lines, Place, ReadError, Record, RecordFormat, RecordReader, field_list,
+    Fault, Input, Lines, Place, ReadError, ReadOptions, Record, RecordFormat, RecordReader,
 };
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use k2v_client::Value;
-use std::path::Path;
 
-#[derive(Debug, Args)]
+/// Keys sort as text, so a record's number is padded with zeros to this length.
+const NUMBER_DIGITS: usize = 10;
+
+#[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Records")]
-#[command(group = ArgGroup::new("partition").args(["pk", "pk_field"]).requires("sk_field"))]
+#[command(group = ArgGroup::new("partition").args(["pk", "pk_field"]).requires("sort"))]
+#[command(group = ArgGroup::new("sort").args(["sk_field", "sk_row_number"]).requires("partition"))]
 pub(super) struct RecordOptions {
     /// The partition key of all records
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
-    pk: Option<String>,
-    /// The field that holds a record's partition key
+    pub(super) pk: Option<String>,
+    /// The field that holds a record's partition key, or a path as for --sk-field
     #[arg(long, value_name = "FIELD")]
-    pk_field: Option<String>,
-    /// The field that holds a record's sort key
-    #[arg(long, value_name = "FIELD", requires = "partition")]
-    sk_field: Option<String>,
+    pub(super) pk_field: Option<String>,
+    /// The field that holds a record's sort key, or a path to it, such as '_id.$oid'
+    #[arg(long, value_name = "FIELD")]
+    pub(super) sk_field: Option<String>,
+    /// Take each record's number in the file as its sort key, from 0000000001
+    #[arg(long)]
+    pub(super) sk_row_number: bool,
     /// The form of the file [default: jsonl if it begins with a brace, json with a bracket, or else
-    /// csv]
-    #[arg(long, value_enum, requires = "sk_field")]
-    format: Option<RecordFormat>,
+    /// a table]
+    #[arg(long, value_enum, requires = "sort")]
+    pub(super) format: Option<RecordFormat>,
+    /// The character between the cells of CSV [default: a comma, semicolon or |, whichever fits]
+    #[arg(long, value_name = "CHARACTER", requires = "sort", value_parser = delimiter)]
+    pub(super) delimiter: Option<u8>,
+    /// Fill up a row that is shorter than the header with empty cells
+    #[arg(long, requires = "sort")]
+    pub(super) allow_short_rows: bool,
 }
 
 impl RecordOptions {
     pub(super) fn are_given(&self) -> bool {
-        self.sk_field.is_some()
+        self.sk_field.is_some() || self.sk_row_number
     }
 
-    fn item(&self, record: &Record) -> Result<Line, String> {
-        let key = |field: &Option<String>| record.key(field.as_deref().unwrap_or_default());
-        let pk = self.pk.clone().map_or_else(|| key(&self.pk_field), Ok)?;
+    /// Fails if the options contradict each other.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        if self.delimiter.is_some() && !matches!(self.format, None | Some(RecordFormat::Csv)) {
+            return Err(Failure::usage("--delimiter is only for --format csv"));
+        }
+        Ok(())
+    }
+
+    fn item(&self, record: &Record, number: u64) -> Result<Line, Fault> {
+        let pk = match &self.pk_field {
+            Some(field) => record.key(field)?,
+            None => self.pk.clone().unwrap_or_default(),
+        };
+        let sk = match &self.sk_field {
+            Some(field) => record.key(field)?,
+            None => format!("{number:0NUMBER_DIGITS$}"),
+        };
         let value = Value::Data(record.to_json().into());
-        Ok(Line::of_values(
-            &pk,
-            key(&self.sk_field)?,
-            vec![(value, None)],
-        ))
+        Ok(Line::of_values(&pk, sk, vec![(value, None)]))
+    }
+}
+
+fn delimiter(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        [byte] if byte.is_ascii_punctuation() && *byte != b'"' => Ok(*byte),
+        _ => Err("it must be one punctuation mark; for tabs, use --format tsv-plain or tsv-quoted"),
     }
 }
 
 pub(super) enum Source<'a> {
     Export(Lines),
-    Records(RecordReader, &'a RecordOptions),
+    Records {
+        reader: RecordReader,
+        options: &'a RecordOptions,
+        /// Invalid records count too, so that correcting one changes no other record's number.
+        count: u64,
+    },
 }
 
 impl<'a> Source<'a> {
@@ -58,52 +91,38 @@ impl<'a> Source<'a> {
             return Ok(Self::Export(Lines::new(input)));
         }
         let fields = options.pk_field.iter().chain(&options.sk_field);
-        let fields: Vec<_> = fields.map(String::as_str).collect();
-        let reader = RecordReader::open(input, options.format, &fields)?;
-        Ok(Self::Records(reader, options))
+        let reading = ReadOptions {
+            format: options.format,
+            delimiter: options.delimiter,
+            allows_short_rows: options.allow_short_rows,
+            key_fields: fields.map(String::as_str).collect(),
+        };
+        Ok(Self::Records {
+            reader: RecordReader::open(input, &reading)?,
+            options,
+            count: 0,
+        })
     }
 
     pub(super) fn read(&mut self) -> Result<Option<(Place, Line)>, ReadError> {
         match self {
             Self::Export(lines) => lines.read(parse),
-            Self::Records(reader, options) => reader
-                .read()?
-                .map(|(place, record)| place.locate(options.item(&record)))
-                .transpose(),
+            Self::Records {
+                reader,
+                options,
+                count,
+            } => {
+                *count += 1;
+                reader
+                    .read()?
+                    .map(|(place, record)| place.locate(options.item(&record, *count)))
+                    .transpose()
+            }
         }
     }
 }
 
-/// Fails if the input holds records, with the command that imports them from `path`.
-pub(super) fn expect_export(input: &Input, path: &str) -> Result<(), Failure> {
-    // An export may begin with damaged lines.
-    let is_exported = |line: &[u8]| {
-        Record::parse(without_mark(line)).is_ok_and(|record| {
-            ["pk", "sk", "v"]
-                .iter()
-                .all(|field| record.names().any(|name| name == *field))
-        })
-    };
-    if input.head().split(|byte| *byte == b'\n').any(is_exported) {
-        return Ok(());
-    }
-    let Some(record) = RecordReader::sample(input) else {
-        return Ok(());
-    };
-
-    let arguments = match Path::new(path).file_stem().filter(|_| path != "-") {
-        Some(stem) => format!("{} --pk {}", quoted(path), quoted(&stem.to_string_lossy())),
-        None => "--pk records".to_owned(),
-    };
-    let fields = field_list(record.names());
-    let message = format!("name the keys of these records. Their fields are: {fields}");
-    Err(Failure::usage(message).with_hint(format!(
-        "Run `k2v-cli import {arguments} --sk-field FIELD`, with a field that differs in each record. \
-         `--pk-field FIELD` instead of --pk takes the partition key from a field too."
-    )))
-}
-
-fn parse(text: &[u8]) -> Result<Line, String> {
+fn parse(text: &[u8]) -> Result<Line, Fault> {
     let line: Line = serde_json::from_slice(text)
         .map_err(|error| format!("is not an exported item ({error})"))?;
     if line.v.is_empty() {

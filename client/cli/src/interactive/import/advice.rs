@@ -1,0 +1,318 @@
+//! The commands that errors suggest: the user's own, changed so that it reads the file.
+
+use super::Import;
+use crate::connection::ConnectionOptions;
+use crate::output::quoted;
+use crate::records::{Fault, RecordFormat, TextEncoding};
+use clap::ValueEnum;
+use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use std::path::Path;
+
+/// For how many arrays of a JSON object a command is shown.
+const ARRAYS_LISTED_MAX: usize = 5;
+
+const JQ_ROUNDS: &str = "Before version 1.7, jq rounds numbers of more than 15 digits.";
+
+/// A command of `import`, from which others are derived.
+#[derive(Clone)]
+pub(super) struct Advice {
+    import: Import,
+    /// Without them, a suggested command would write to another bucket.
+    connection: ConnectionOptions,
+    encoding: TextEncoding,
+    /// The commands through which the file is piped.
+    filters: Vec<String>,
+}
+
+impl Advice {
+    pub(super) fn new(import: &Import, connection: ConnectionOptions) -> Self {
+        Self {
+            import: import.clone(),
+            connection,
+            encoding: TextEncoding::Assumed,
+            filters: Vec::new(),
+        }
+    }
+
+    pub(super) fn with_encoding(self, encoding: TextEncoding) -> Self {
+        Self { encoding, ..self }
+    }
+
+    /// The commands that avoid a fault, if there are any. `has_items` tells whether the bucket has
+    /// records of this file already.
+    pub(super) fn remedy(&self, fault: &Fault, has_items: bool) -> Option<String> {
+        Some(match fault {
+            Fault::Packed { filter, .. } => self.piped(filter).offer("Convert it on the way"),
+            Fault::UnmarkedUtf16(encoding) => {
+                self.decoded(Some(encoding)).offer("Name its encoding")
+            }
+            Fault::WrongEncoding(_) => self.decoded(None).offer("Leave out the encoding"),
+            Fault::NotText if self.encoding == TextEncoding::Assumed => {
+                self.decoded(Some(WINDOWS_1252)).offer(
+                    "It is not UTF-8, so name its encoding. Common ones are windows-1250 (Central \
+                     Europe), windows-1251 (Cyrillic), shift_jis, gbk and, for Western languages",
+                )
+            }
+            Fault::Comments(lines) => self.for_comments(*lines),
+            Fault::UnclearDelimiter(delimiters) => self.for_delimiters(delimiters),
+            Fault::UnclearQuote { has_tabs } => self.for_quotes(*has_tabs),
+            Fault::RowLength { cells, names } if cells < names => self
+                .changed(|import| import.records.allow_short_rows = true)
+                .offer("If rows omit their last cells, and the file is not cut off"),
+            Fault::Wrapped(arrays) => self.for_arrays(arrays),
+            Fault::Unclosed | Fault::Continued => {
+                let purpose = format!(
+                    "--skip-errors skips a line that is merely cut off. {JQ_ROUNDS} \
+                     If objects span several lines"
+                );
+                self.through_jq(".").offer(&purpose)
+            }
+            Fault::NoKey {
+                field,
+                nested: Some(path),
+                ..
+            } => self.for_path(field, path),
+            Fault::NoKey { .. } => self.for_numbers(has_items),
+            Fault::Repeated { .. } => format!(
+                "Choose fields that differ in each record, or add --existing merge to keep all as \
+                 concurrent values.\n{}",
+                self.for_numbers(has_items)
+            ),
+            Fault::NotText | Fault::RowLength { .. } | Fault::Other(_) => return None,
+        })
+    }
+
+    /// The command that goes on after invalid records.
+    pub(super) fn skipping(&self) -> String {
+        self.changed(|import| import.skip_errors = true)
+            .offer("Correct the line, or skip what is invalid")
+    }
+
+    /// With the numbers of the records as their sort keys.
+    pub(super) fn numbered(&self) -> Self {
+        let partition = self.partition();
+        self.changed(|import| {
+            import.records.pk = Some(partition);
+            import.records.pk_field = None;
+            import.records.sk_field = None;
+            import.records.sk_row_number = true;
+        })
+    }
+
+    pub(super) fn keyed(&self, field: &str) -> Self {
+        self.numbered().changed(|import| {
+            import.records.sk_field = Some(field.to_owned());
+            import.records.sk_row_number = false;
+        })
+    }
+
+    /// A sentence, and below it the command.
+    pub(super) fn offer(&self, purpose: &str) -> String {
+        let input = match self.import.file.as_str() {
+            "-" => " (pipe the same input into it)",
+            _ => "",
+        };
+        format!("{purpose}{input}:\n  {}", self.command())
+    }
+
+    fn for_comments(&self, lines: usize) -> String {
+        let without = self.piped_as_text(&format!("tail -n +{}", lines + 1));
+        let as_header = self.in_format(RecordFormat::Csv);
+        [
+            without.offer("If the header follows the comments"),
+            as_header.offer("If the first line is the header"),
+        ]
+        .join("\n")
+    }
+
+    fn for_delimiters(&self, delimiters: &[char]) -> String {
+        let offer = |delimiter: &char| {
+            self.changed(|import| import.records.delimiter = Some(*delimiter as u8))
+                .offer(&format!("If `{delimiter}` separates the cells"))
+        };
+        Vec::from_iter(delimiters.iter().map(offer)).join("\n")
+    }
+
+    fn for_quotes(&self, has_tabs: bool) -> String {
+        let enclosed = match has_tabs {
+            true => RecordFormat::TsvQuoted,
+            false => RecordFormat::Csv,
+        };
+        [
+            self.in_format(RecordFormat::TsvPlain)
+                .offer("If quotes are part of the text, as in most dumps and data sets"),
+            self.in_format(enclosed)
+                .offer("If quotes enclose cells, as spreadsheets, R and pandas write them"),
+        ]
+        .join("\n")
+    }
+
+    fn for_arrays(&self, arrays: &[Vec<String>]) -> String {
+        let mut lines = vec![format!(
+            "If the object is itself a record, add --format jsonl. {JQ_ROUNDS}"
+        )];
+        for path in arrays.iter().take(ARRAYS_LISTED_MAX) {
+            let steps: String = path.iter().map(|name| jq_step(name)).collect();
+            let elements = self.through_jq(&format!("{steps}[]"));
+            lines.push(elements.offer("To import the records of an array"));
+        }
+        lines.join("\n")
+    }
+
+    fn for_path(&self, field: &str, path: &str) -> String {
+        let nested = self.changed(|import| {
+            let records = &mut import.records;
+            for option in [&mut records.pk_field, &mut records.sk_field] {
+                if option.as_deref() == Some(field) {
+                    *option = Some(path.to_owned());
+                }
+            }
+        });
+        nested.offer("A path names a field within a field")
+    }
+
+    fn for_numbers(&self, has_items: bool) -> String {
+        // No option that was meant for the other keys may overwrite or merge under these.
+        let numbered = self.numbered().changed(|import| import.existing = None);
+        if !has_items {
+            return numbered.offer("To number the records instead");
+        }
+
+        // In the same partition, the records so far would be there twice.
+        let partition = format!("{}-rows", self.partition());
+        numbered
+            .changed(|import| import.records.pk = Some(partition))
+            .offer("To number the records instead, apart from those that are imported already")
+    }
+
+    /// The partition that the user has named, or else one that is named after the file.
+    fn partition(&self) -> String {
+        let path = &self.import.file;
+        let stem = Path::new(path).file_stem().filter(|_| path != "-");
+        let stem = stem.map_or("records".into(), |stem| stem.to_string_lossy());
+        self.import.records.pk.clone().unwrap_or(stem.into_owned())
+    }
+
+    fn changed(&self, change: impl FnOnce(&mut Import)) -> Self {
+        let mut changed = self.clone();
+        change(&mut changed.import);
+        changed
+    }
+
+    fn in_format(&self, format: RecordFormat) -> Self {
+        self.changed(|import| import.records.format = Some(format))
+    }
+
+    fn decoded(&self, encoding: Option<&'static Encoding>) -> Self {
+        self.changed(|import| import.encoding = encoding)
+    }
+
+    fn piped(&self, filter: &str) -> Self {
+        let mut piped = self.clone();
+        piped.filters.push(filter.to_owned());
+        piped
+    }
+
+    /// For a filter that understands only UTF-8.
+    fn piped_as_text(&self, filter: &str) -> Self {
+        match self.encoding {
+            TextEncoding::Known(encoding) if encoding != UTF_8 => self
+                .decoded(None)
+                .piped(&format!("iconv -f {} -t UTF-8", encoding.name()))
+                .piped(filter),
+            _ => self.piped(filter),
+        }
+    }
+
+    fn through_jq(&self, program: &str) -> Self {
+        self.piped_as_text(&format!("jq -c {}", quoted(program)))
+            .in_format(RecordFormat::Jsonl)
+    }
+
+    fn command(&self) -> String {
+        let file = match self.import.file.as_str() {
+            "-" => String::new(),
+            path if path.starts_with('-') => format!(" {}", quoted(&format!("./{path}"))),
+            path => format!(" {}", quoted(path)),
+        };
+        let options = self.options();
+
+        let mut commands = self.filters.clone();
+        match commands.first_mut() {
+            None => return format!("k2v-cli import{file}{options}"),
+            Some(first) if !file.is_empty() => *first += &format!(" <{file}"),
+            Some(_) => {}
+        }
+        format!("{} | k2v-cli import{options}", commands.join(" | "))
+    }
+
+    /// The options, each after a space.
+    fn options(&self) -> String {
+        // Without `..`, a new option cannot be forgotten here.
+        let Import {
+            file: _,
+            existing,
+            skip_errors,
+            dry_run,
+            encoding,
+            records,
+        } = self.import.clone();
+        let ConnectionOptions {
+            profile,
+            endpoint,
+            region,
+            key_id,
+            secret,
+            bucket,
+            ca_file,
+            request_timeout,
+        } = self.connection.clone();
+
+        let option = |name: &str, value: Option<String>| match value {
+            None => String::new(),
+            Some(value) if value.starts_with('-') => format!(" --{name}={}", quoted(&value)),
+            Some(value) => format!(" --{name} {}", quoted(&value)),
+        };
+        let flag = |name: &str, is_set: bool| match is_set {
+            true => format!(" --{name}"),
+            false => String::new(),
+        };
+        let delimiter = records.delimiter.map(|byte| char::from(byte).to_string());
+        let encoding = encoding.map(|encoding| encoding.name().to_ascii_lowercase());
+        [
+            option("pk", records.pk),
+            option("pk-field", records.pk_field),
+            option("sk-field", records.sk_field),
+            flag("sk-row-number", records.sk_row_number),
+            option("format", records.format.as_ref().and_then(name_of)),
+            option("delimiter", delimiter),
+            flag("allow-short-rows", records.allow_short_rows),
+            option("encoding", encoding),
+            option("existing", existing.as_ref().and_then(name_of)),
+            flag("skip-errors", skip_errors),
+            flag("dry-run", dry_run),
+            option("profile", profile),
+            option("endpoint", endpoint),
+            option("region", region),
+            option("key-id", key_id),
+            option("secret", secret.map(|_| "SECRET".to_owned())),
+            option("bucket", bucket),
+            option("ca-file", ca_file.map(|path| path.display().to_string())),
+            option("request-timeout", request_timeout.map(|s| s.to_string())),
+        ]
+        .concat()
+    }
+}
+
+fn name_of(value: &impl ValueEnum) -> Option<String> {
+    Some(value.to_possible_value()?.get_name().to_owned())
+}
+
+/// The step of a `jq` program that selects a field.
+fn jq_step(name: &str) -> String {
+    let is_word = |character: char| character.is_ascii_alphabetic() || character == '_';
+    if !name.is_empty() && name.chars().all(is_word) {
+        return format!(".{name}");
+    }
+    format!(".{}", serde_json::Value::from(name))
+}
