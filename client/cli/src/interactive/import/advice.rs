@@ -6,6 +6,7 @@ use crate::output::quoted;
 use crate::records::{Fault, RecordFormat, TextEncoding};
 use clap::ValueEnum;
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use std::ffi::OsStr;
 use std::path::Path;
 
 /// For how many arrays of a JSON object a command is shown.
@@ -189,7 +190,7 @@ impl Advice {
     fn partition(&self) -> String {
         let path = &self.import.file;
         let stem = Path::new(path).file_stem().filter(|_| path != "-");
-        let stem = stem.map_or("records".into(), |stem| stem.to_string_lossy());
+        let stem = stem.map_or("records".into(), OsStr::to_string_lossy);
         self.import.records.pk.clone().unwrap_or(stem.into_owned())
     }
 
