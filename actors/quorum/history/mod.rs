@@ -120,10 +120,10 @@ impl History {
         last.is_some_and(|last| last > mark)
     }
 
-    /// Whether `node` has shown, over its present link, that it has `change`.
-    pub fn has_heard_of(&self, node: NodeId, change: StoreChange) -> bool {
-        let heard = lock(&self.heard).get(&node).copied();
-        heard.is_some_and(|(_, progress)| progress.last.continues(change))
+    /// The last change that `node` has shown over its present link.
+    pub fn last_shown(&self, node: NodeId) -> Option<StoreChange> {
+        let (_, progress) = *lock(&self.heard).get(&node)?;
+        Some(progress.last)
     }
 
     /// Lies before all that is heard from now on.

@@ -141,6 +141,11 @@ impl Router {
         nearest_first(self.node, nodes, &self.peers.links(), monotonic_now())
     }
 
+    /// Whether `node` is this one, or its link is up.
+    pub fn is_reachable(&self, node: NodeId) -> bool {
+        node == self.node || self.peers.links().get(&node).is_some_and(|link| link.is_up)
+    }
+
     /// How long a read waits before it asks one more replica: the 95th percentile of the two
     /// nearest candidates.
     pub fn hedge_delay(&self, candidates: &[NodeId]) -> Duration {

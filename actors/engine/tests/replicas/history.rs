@@ -168,8 +168,7 @@ fn a_peers_progress_goes_back_only_with_a_new_run_and_is_forgotten_with_its_link
             let last = change(commit_number);
             history.hear(peer, StoreProgress { running, last });
             assert_eq!(history.last_change(peer, before), Some(change(known)));
-            assert!(history.has_heard_of(peer, change(known)));
-            assert!(!history.has_heard_of(peer, change(known + 1)));
+            assert_eq!(history.last_shown(peer), Some(change(known)));
         }
         let after = history.mark();
         assert_eq!(history.last_change(peer, after), None);
