@@ -4,7 +4,9 @@ pub mod core;
 #[cfg(test)]
 mod tests;
 
-use self::core::{is_proven, missing_subscriptions};
+pub use self::core::WakeReason;
+
+use self::core::{RemoteState, WaitStep, WakeCore, is_proven, missing_subscriptions};
 use crate::error::ReadError;
 use crate::local_replica;
 use crate::message::WireWatched;
@@ -17,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{ItemKey, NodeId};
-use troupe_base::limits::{RESUBSCRIBE_PAUSE_MS, SUBSCRIBE_TIMEOUT_MS};
+use troupe_base::limits::SUBSCRIBE_TIMEOUT_MS;
 use troupe_causality::Item;
 use troupe_shard::{Subscription, Watched};
 
@@ -28,29 +30,7 @@ pub struct QuorumSubscription {
     remote: Vec<Subscriber>,
     /// Shared by all of `remote`.
     notify: Arc<Notify>,
-    /// Set while subscriptions that were added after a read are not confirmed.
-    extension: Option<Extension>,
-    /// Whether this node's replica returned the result of the last read of an item.
-    is_result_held_here: bool,
-    /// A read has taken a signal that [`QuorumSubscription::wait`] has yet to report.
-    has_peeked: bool,
-}
-
-#[derive(Clone, Copy)]
-struct Extension {
-    /// A failure is not reported earlier, or a replica that keeps refusing would keep the poller
-    /// busy.
-    retry_at: Instant,
-    is_refused_locally: bool,
-}
-
-/// Why a poller woke up.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WakeReason {
-    /// A replica committed a write since the last wake-up, or confirmed an added subscription.
-    Signalled,
-    /// A subscription ended: the poller must subscribe and read again.
-    Lost,
+    core: WakeCore,
 }
 
 impl QuorumSubscription {
@@ -79,24 +59,15 @@ impl QuorumSubscription {
         };
         let read_quorum = router.layout().read_set(watched.shard()).read_quorum;
         let missing = missing_subscriptions(readers, read_quorum, is_subscribed_at);
-        // After a loss the poller subscribes and reads again anyway.
-        if missing.is_empty() || self.is_lost() {
+        let remote = self.remote_state();
+        if missing.is_empty() || !self.core.begin_extension(monotonic_now(), remote) {
             return;
         }
 
-        let retry_at =
-            Instant::from_std(monotonic_now()) + Duration::from_millis(RESUBSCRIBE_PAUSE_MS);
-        self.extension = Some(Extension {
-            retry_at,
-            is_refused_locally: false,
-        });
         for node in missing {
             // Boxed, so that a waiting poll does not carry the memory for it.
             if !matches!(Box::pin(self.join(router, watched, node)).await, Ok(true)) {
-                self.extension = Some(Extension {
-                    retry_at,
-                    is_refused_locally: true,
-                });
+                self.core.refuse_extension();
             }
         }
     }
@@ -104,8 +75,7 @@ impl QuorumSubscription {
     /// Waits for the next reason to read again. Returns at once if there has been one since the
     /// last call. Cancelling it loses nothing.
     pub async fn wait(&mut self) -> WakeReason {
-        let has_peeked = std::mem::take(&mut self.has_peeked);
-        if has_peeked && !self.is_lost() {
+        if self.core.take_kept_signal(self.remote_state()) {
             return WakeReason::Signalled;
         }
         self.next_reason().await
@@ -120,7 +90,7 @@ impl QuorumSubscription {
         bytes_max: usize,
         render: impl Fn(&Item<'_>) -> Option<T>,
     ) -> T {
-        while self.is_result_held_here {
+        while self.core.may_prove() {
             let signalled = self
                 .remote
                 .iter()
@@ -136,7 +106,8 @@ impl QuorumSubscription {
                         return None;
                     }
 
-                    // Only a quorum can tell that a value was not renewed before it expired.
+                    // A session that ends at 12:00 here may have been extended at 11:59 on the other
+                    // two replicas. Only a quorum read can tell that it has really ended.
                     let now = router.shards().time().now();
                     item.check_unexpired(now).ok()?;
                     let has_expired = item.expire(now);
@@ -150,7 +121,7 @@ impl QuorumSubscription {
             if self.next_reason().await == WakeReason::Lost {
                 break;
             }
-            self.has_peeked = true;
+            self.core.keep_signal();
         }
 
         // No signal can prove anything, so the caller's quorum read decides.
@@ -160,22 +131,19 @@ impl QuorumSubscription {
     /// Records the end of a read of an item. Earlier signals prove nothing from now on, so none is
     /// older than one read.
     pub fn has_read(&mut self, is_result_held_here: bool) {
-        self.is_result_held_here = is_result_held_here;
+        self.core.has_read(is_result_held_here);
         self.remote.iter().for_each(Subscriber::forget_hash);
     }
 
     async fn next_reason(&mut self) -> WakeReason {
         loop {
-            if self.is_lost() {
-                if let Some(extension) = self.extension {
-                    Box::pin(sleep_until(extension.retry_at)).await;
+            match self.core.next_step(self.remote_state()) {
+                WaitStep::Wake(reason) => return reason,
+                WaitStep::LoseAt(time) => {
+                    Box::pin(sleep_until(Instant::from_std(time))).await;
+                    return WakeReason::Lost;
                 }
-                return WakeReason::Lost;
-            }
-
-            if self.extension.is_some() && self.remote.iter().all(Subscriber::is_subscribed) {
-                self.extension = None;
-                return WakeReason::Signalled;
+                WaitStep::Listen => {}
             }
 
             // Every signal is consumed, because one read answers them all.
@@ -198,11 +166,18 @@ impl QuorumSubscription {
         }
     }
 
-    fn is_lost(&self) -> bool {
-        self.remote.iter().any(Subscriber::is_lost)
-            || self
-                .extension
-                .is_some_and(|extension| extension.is_refused_locally)
+    fn remote_state(&self) -> RemoteState {
+        let state = |subscriber: &Subscriber| {
+            if subscriber.is_subscribed() {
+                RemoteState::Confirmed
+            } else if subscriber.is_lost() {
+                RemoteState::Lost
+            } else {
+                RemoteState::Unconfirmed
+            }
+        };
+        let highest = self.remote.iter().map(state).max();
+        highest.unwrap_or(RemoteState::Confirmed)
     }
 
     /// Asks one replica for a subscription, without waiting for another node. `false` if it is this
@@ -251,7 +226,7 @@ impl QuorumSubscription {
                 self.join(router, watched, node).await?;
             }
 
-            if self.remote.iter().all(Subscriber::is_subscribed) {
+            if self.remote_state() == RemoteState::Confirmed {
                 return Ok(());
             }
             tokio::select! {

@@ -1,5 +1,10 @@
-use super::core::{is_proven, missing_subscriptions};
+use super::core::RemoteState::{Confirmed, Lost, Unconfirmed};
+use super::core::WaitStep::{Listen, LoseAt, Wake};
+use super::core::{WakeCore, WakeReason, is_proven, missing_subscriptions};
+use std::time::Duration;
+use troupe_base::clock::monotonic_now;
 use troupe_base::ids::NodeId;
+use troupe_base::limits::RESUBSCRIBE_PAUSE_MS;
 use troupe_control::layout::{Consistency, ReplicaSet};
 
 #[test]
@@ -46,4 +51,59 @@ fn signals_prove_a_state_only_with_a_write_quorum_of_every_live_version() {
         "the next version lacks it"
     );
     assert!(proves(&[&[1, 2, 3], &[1, 3, 4]], &[(3, 7)]));
+}
+
+#[test]
+fn the_loss_of_a_confirmed_subscription_wakes_the_poller_at_once() {
+    let mut core = WakeCore::default();
+    assert_eq!(core.next_step(Confirmed), Listen);
+    assert_eq!(core.next_step(Lost), Wake(WakeReason::Lost));
+    assert!(!core.begin_extension(monotonic_now(), Lost));
+    assert_eq!(core.next_step(Lost), Wake(WakeReason::Lost));
+}
+
+#[test]
+fn the_confirmation_of_an_added_subscription_causes_one_more_read() {
+    let mut core = WakeCore::default();
+    assert!(core.begin_extension(monotonic_now(), Confirmed));
+    assert_eq!(core.next_step(Unconfirmed), Listen);
+    assert_eq!(core.next_step(Confirmed), Wake(WakeReason::Signalled));
+    assert_eq!(core.next_step(Confirmed), Listen);
+}
+
+#[test]
+fn the_refusal_of_an_added_subscription_is_reported_after_a_pause() {
+    let now = monotonic_now();
+    let later = now + Duration::from_millis(RESUBSCRIBE_PAUSE_MS);
+    let mut core = WakeCore::default();
+    assert!(core.begin_extension(now, Confirmed));
+    assert_eq!(core.next_step(Lost), LoseAt(later), "by another node");
+
+    let mut core = WakeCore::default();
+    assert!(core.begin_extension(now, Confirmed));
+    core.refuse_extension();
+    assert_eq!(core.next_step(Confirmed), LoseAt(later), "by this node");
+    assert!(!core.begin_extension(later, Confirmed));
+    assert_eq!(core.next_step(Confirmed), LoseAt(later), "not postponed");
+}
+
+#[test]
+fn a_signal_that_a_read_has_taken_wakes_the_poller_once_unless_a_subscription_is_lost() {
+    let mut core = WakeCore::default();
+    core.keep_signal();
+    assert!(core.take_kept_signal(Confirmed));
+    assert!(!core.take_kept_signal(Confirmed));
+
+    core.keep_signal();
+    assert!(!core.take_kept_signal(Lost));
+}
+
+#[test]
+fn signals_prove_nothing_unless_this_node_held_the_result_of_the_last_read() {
+    let mut core = WakeCore::default();
+    assert!(!core.may_prove(), "before the first read");
+    core.has_read(true);
+    assert!(core.may_prove());
+    core.has_read(false);
+    assert!(!core.may_prove());
 }
