@@ -40,7 +40,8 @@ pub struct TimeUnknown;
 
 impl ClusterTime {
     /// Whether the `estimate` has reached `unix_ms`. Fails if it has not, but a clock that is far
-    /// ahead of it may have.
+    /// ahead of it may have. Of two nodes that show 12:00 and 12:30, the first cannot tell whether
+    /// credentials have expired at 12:15.
     pub fn has_passed(&self, unix_ms: u64) -> Result<bool, TimeUnknown> {
         if unix_ms <= self.estimate.0 {
             return Ok(true);
@@ -61,7 +62,8 @@ impl ClusterTime {
 
     /// The date of a revocation that is made now. It is the [current](ClusterTime::current) time,
     /// unless a clock was set back by up to [`CLOCK_CORRECTION_MS_MAX`]: credentials may then carry
-    /// a later date.
+    /// a later date. Those of 12:04 would survive a revocation of 12:01, made after a step from
+    /// 12:05 to 12:00.
     pub fn for_revocations(&self) -> Result<WallMs, TimeUnknown> {
         let mut date = self.current()?;
 
@@ -70,7 +72,7 @@ impl ClusterTime {
             date = date.max(self.highest);
         }
 
-        // The issuer's clock may not have been set back.
+        // If this clock went from 12:05 to 12:00 a minute ago, the issuer's may show 12:06 by now.
         if self.untrusted_ms > 0 {
             date = date.max(self.latest?);
         }
@@ -81,6 +83,20 @@ impl ClusterTime {
     /// that were hidden then may be shown again, although no write has touched them.
     pub fn has_gone_back_from(&self, then: WallMs) -> bool {
         self.latest.is_ok() && self.earliest.0 + CLOCK_CORRECTION_MS_MAX < then.0
+    }
+
+    /// Whether the times are in their order: a value is hidden before it is deleted, and a time to
+    /// live begins no earlier than values are hidden.
+    pub(super) fn ascends(&self) -> bool {
+        let latest = self.latest.unwrap_or(self.earliest);
+        let times = [
+            self.deletes_upto,
+            self.agreed,
+            self.for_dots,
+            self.earliest,
+            latest,
+        ];
+        times.is_sorted() && self.estimate <= self.highest
     }
 }
 

@@ -85,7 +85,8 @@ impl ClockCore {
         } = self.estimate().at(now);
         let mut saved = self.own.at(now).to_save(now, highest);
 
-        // The majority's time is better evidence than this node's clock.
+        // If this clock shows 2030 and the other two 2027, a saved 2030 would make the corrected
+        // clock look three years behind at the next start.
         if agreed > WallMs(0) {
             saved.trusted = agreed;
         }
@@ -130,13 +131,14 @@ impl ClockCore {
             self.peers.contains(node) && clock.trust_unless_behind()
         });
 
-        // A clock that went back to the time which the peers trust has been corrected.
+        // A clock that went back from 12:30 to 12:00, while the peers trust 12:00, has been corrected.
         let wall = offset(now.wall, now);
         if self.own.has_gone_back() && self.is_confirmed(|peer| peer.confirms(wall)) {
             self.trust(now);
         }
 
-        // A stop or a sleep was as long as it seemed, if the peers trust a time that is as late.
+        // The node stopped at 12:00, and its clock now shows 20:00. If the peers trust 20:00 too, the
+        // stop was as long as it seemed, and deletions need not wait for the hour.
         let earliest = self.own.earliest();
         let has_reached =
             |peer: &PeerClock| peer.vote().is_some_and(|vote| !is_ahead(earliest, vote));
@@ -155,7 +157,8 @@ impl ClockCore {
     pub fn report(&mut self, now: ClockReading, source: ReportSource, report: ClockReport) {
         let counts = self.peers.contains(&source.peer);
 
-        // The first messages after a sleep may have waited since before it.
+        // A report of 12:00 can lie in the socket while the machine sleeps until 20:00. So only one
+        // that arrives three seconds after the leap shows what the peers' clocks are now.
         self.wakefulness = self.wakefulness.at(now);
         if counts && self.wakefulness.waited_ms(now) >= PEER_CLOCK_SETBACK_MS {
             self.wakefulness = Wakefulness::awake(now);
@@ -207,7 +210,8 @@ impl ClockCore {
             clock.allow_for(pause);
         }
 
-        // After a sleep nothing was dated too early, because the wall clock has gone on.
+        // In a pause from 12:00 to 12:10, the latest time stood at 12:00, and calls have dated by it.
+        // After a sleep it does not rise here, because the wall clock has gone on to 12:10 already.
         if let (Ok(before), Ok(after)) = (before, self.estimate().at(now).latest)
             && before.0 + CLOCK_JUMP_MS_MIN < after.0
         {

@@ -46,15 +46,13 @@ impl ClockEstimate {
         let trusted_median = upper_median(&self.peers_trusted, own.certain()).max(earliest);
         let latest = self.latest(own.latest(), wall, median);
 
-        // A clock that is behind has no vote: it may be right, and the time before it wrong.
+        // A clock that fell from 13:00 to 12:00 has no vote. It may be right now, and a vote for
+        // 13:00 would then help to delete values an hour early.
         let vote = own.latest().map(|_| own.certain());
         let agreed = majority_time(self.nodes, &self.peers_trusted, vote);
-        debug_assert!(
-            agreed <= Some(earliest),
-            "a value is hidden before it is deleted"
-        );
 
-        // Clients get this node's clock, unless it is behind or far from the others.
+        // Clients get this node's clock, which is steadier than the peers' reports. If those show
+        // 12:00, it may show up to 12:01. At 12:30 it is outvoted, and clients get 12:00.
         let estimate = match wall.clamp(earliest, median) {
             _ if own.latest().is_none() => latest.unwrap_or(earliest),
             _ if self.is_just_corrected(wall, median) => wall,
@@ -62,7 +60,8 @@ impl ClockEstimate {
             _ => wall,
         };
 
-        // A clock that was set back since the last tick may have run on until just now.
+        // The clock showed 12:05:00 at the last tick, 0.8 s ago, and shows 12:00 now. Credentials may
+        // have been issued at 12:05:00.7, so the highest time is 12:05:00.8.
         let reached = if is_ahead(self.ticked, estimate) {
             self.ticked
         } else {
@@ -74,7 +73,7 @@ impl ClockEstimate {
             time(agreed.min(own.earliest()).min(wall))
         });
 
-        ClusterTime {
+        let cluster_time = ClusterTime {
             deletes_upto,
             agreed: agreed.map_or(WallMs(0), time),
             for_dots: time(if agreed.is_some() {
@@ -91,7 +90,12 @@ impl ClockEstimate {
             },
             estimate: time(estimate),
             highest: self.highest.max(time(reached)),
-        }
+        };
+        debug_assert!(
+            cluster_time.ascends(),
+            "each use errs to its safe side: {cluster_time:?}"
+        );
+        cluster_time
     }
 
     /// How often peers have revealed that this machine was paused with both its clocks. If that
@@ -118,15 +122,19 @@ impl ClockEstimate {
     fn latest(&self, own_latest: Option<i64>, wall: i64, median: i64) -> Result<i64, TimeUnknown> {
         let bound = upper_median(&self.peers_latest, own_latest).ok_or(TimeUnknown)?;
 
-        // A leap of the wall clock may be a sleep, by which all that is known of the peers lags.
+        // This node's clock raises the median in two cases. If it has leapt from 12:00 to 20:00, the
+        // machine may have slept, and then the peers only seem to show 12:00. And if it is within a
+        // second of their bound, it is more exact than their reports, which have been on their way.
         let may_have_slept = is_ahead(wall, self.awake);
-        // A clock that agrees with the others is more exact than their reports.
         let reached = match own_latest {
             Some(own) if may_have_slept || !is_ahead(own, bound) => median.max(own),
             Some(_) | None => median,
         };
 
-        // A bound that the time has passed already bounds nothing.
+        // After that leap, the peers' reports say "at most 12:00", and this clock says "20:00". A
+        // session of one hour would end at 13:00 by the first, which may be long over, and at 21:00
+        // by the second, which may be eight hours too long. So the time is unknown until a peer
+        // reports again. A leap to 12:05 costs at most five minutes, and the node goes by 12:05.
         let passed = if self.is_just_corrected(wall, median) {
             median
         } else {

@@ -24,8 +24,9 @@ pub use self::peer::{ClockReport, ReportSource};
 
 use super::clock::{WallMs, monotonic_now, wall_now};
 use super::ids::NodeId;
+use crate::lock;
 use arc_swap::ArcSwap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 /// Tells the cluster's time without a lock. Cheap to clone.
@@ -122,10 +123,7 @@ impl ClusterClock {
     }
 
     fn core(&self) -> MutexGuard<'_, ClockCore> {
-        self.shared
-            .core
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shared.core)
     }
 
     fn change(&self, change: impl FnOnce(&mut ClockCore, ClockReading)) {

@@ -1,7 +1,9 @@
 //! How far a node believes its own wall clock. `docs/design/time.md` gives the rules.
 //!
 //! Every time is kept as its *offset* from the monotonic clock. So it advances by itself, and a
-//! jump of the wall clock shows as a change of that clock's offset.
+//! jump of the wall clock shows as a change of that clock's offset. If the machine has been awake for
+//! two hours at 12:00, the offset is 10:00. It stays 10:00 while both clocks run, and becomes 09:58
+//! when a time server sets the wall clock back by two minutes.
 
 use crate::clock::WallMs;
 use crate::limits::{
@@ -72,6 +74,45 @@ struct Behind {
     since_start: bool,
 }
 
+/// What a new reading shows the wall clock to be. In the examples, the node last trusted 12:00.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ClockState {
+    /// It was behind at the start, and still is: the machine has booted in 1970.
+    BehindSinceStart,
+    /// It was behind at the start, and has reached its mark: a time server has set it to 14:00.
+    /// That looks like a start after a stop of two hours, and is treated as one.
+    CaughtUp,
+    /// It shows the time that is proven, has passed its mark, or has run for an hour without a jump.
+    Trusted,
+    /// It has jumped to more than ten minutes before the proven time, say to 11:30. It gets the mark
+    /// 12:00, and keeps that through further jumps.
+    Behind(Behind),
+    /// It has leapt a year ahead, and is now corrected to 12:20. That is no setback by a year,
+    /// because nobody has trusted the year.
+    LeapUndone,
+    /// It shows 11:58. Either time may be right, so the node keeps both.
+    SetBack,
+    /// It shows 20:00. The machine has probably slept, so the node serves by 20:00. But the clock may
+    /// be wrong, so it deletes by 12:00.
+    LeaptAhead,
+    /// It runs on from an earlier stop or leap, which is not trusted yet.
+    RunningOn,
+}
+
+/// Where the wall clock is, compared with the times that the node has gone by.
+enum Distance {
+    /// More than ten minutes before [`OwnClock::proven`].
+    FarBeforeProven,
+    /// Within a second of it.
+    AtProven,
+    /// Neither, and this many milliseconds after [`OwnClock::without_set_back`].
+    FromShown(i64),
+}
+
+const JUMP_AHEAD_MS: i64 = CLOCK_JUMP_MS_MIN.cast_signed();
+const JUMP_BACK_MS: i64 = -JUMP_AHEAD_MS;
+const FAR_BACK_MS: i64 = -CLOCK_CORRECTION_MS_MAX.cast_signed();
+
 impl OwnClock {
     /// A clock that is taken as right.
     pub(super) fn trusted(now: ClockReading) -> OwnClock {
@@ -98,7 +139,9 @@ impl OwnClock {
             return clock;
         }
 
-        // A long stop looks like a clock that is ahead. No stop makes an untrusted clock trusted.
+        // A node that saved 12:00 and starts at 20:00 was switched off, or its clock is ahead. A stop
+        // until 12:03 is believed, unless the clock was untrusted already: a restart must not be a
+        // way around the hour.
         let stop_ms_max = if saved.waited_ms > 0 {
             CLOCK_JUMP_MS_MIN
         } else {
@@ -107,67 +150,44 @@ impl OwnClock {
         let is_long = clock.wall > before.saturating_add_unsigned(stop_ms_max);
         clock.without_gaps = is_long.then_some(before);
 
-        // The hour goes on through a restart. But a clock that has moved further than that during
-        // the stop shows a time which nobody has had a chance to correct.
+        // After 40 minutes and a restart, 20 minutes of the hour are left. But if the clock has moved
+        // by more than five minutes during the stop, it shows a time which nobody has had a chance
+        // to correct, and the hour begins again.
         let is_restart = now.wall.0 <= saved.highest.0.saturating_add(CLOCK_START_GAP_MS_MAX);
         let waited_ms = if is_restart { saved.waited_ms } else { 0 };
         clock.trusted_from_ms = now.monotonic_ms + CLOCK_UNTRUSTED_MS.saturating_sub(waited_ms);
         clock
     }
 
-    /// The state after another reading. All other methods speak of the last reading.
+    /// The clock after another reading. All other methods speak of the last reading.
     pub(super) fn at(mut self, now: ClockReading) -> OwnClock {
         let certain_before = time(self.certain(), now);
-        let wall = offset(now.wall, now);
+        self.take_reading(now);
 
-        // A time server that steps the clock every few minutes must not prolong the hour for ever.
-        let is_untrusted = is_jump(self.proven(), self.wall);
-        let hour_goes_on = is_untrusted && self.wall.abs_diff(wall) <= CLOCK_OFF_MS;
-        if is_jump(self.wall, wall) && !hour_goes_on {
-            self.trusted_from_ms = now.monotonic_ms + CLOCK_UNTRUSTED_MS;
-        }
-        self.wall = wall;
-
-        if let Some(behind) = self.behind.filter(|behind| behind.since_start) {
-            if now.wall < behind.mark {
-                return self;
+        match self.state(now, certain_before) {
+            ClockState::BehindSinceStart => {}
+            ClockState::CaughtUp => {
+                let saved = SavedTime {
+                    trusted: certain_before.min(now.wall),
+                    ..SavedTime::default()
+                };
+                self = OwnClock::resumed(now, saved);
             }
-            // The node goes on as if it had started only now.
-            let saved = SavedTime {
-                trusted: certain_before.min(now.wall),
-                ..SavedTime::default()
-            };
-            return OwnClock::resumed(now, saved);
+            ClockState::Trusted => self = OwnClock::trusted(now),
+            ClockState::Behind(behind) => self.behind = Some(behind),
+            ClockState::LeapUndone => self.go_on_from(self.wall.max(self.proven())),
+            ClockState::SetBack => self.go_on_from(self.without_set_back),
+            ClockState::LeaptAhead => {
+                self.without_gaps = Some(self.proven());
+                self.go_on_from(self.wall);
+            }
+            ClockState::RunningOn => self.go_on_from(self.wall),
         }
 
-        // A clock that falls far behind gets a mark, and keeps it through further jumps.
-        let is_far_before = |other| wall.saturating_add_unsigned(CLOCK_CORRECTION_MS_MAX) < other;
-        let behind = self.behind.unwrap_or(Behind {
-            mark: certain_before,
-            since_start: false,
-        });
-        let is_old = is_far_before(self.proven());
-        self.behind = is_old.then_some(behind);
-
-        let has_returned = !is_jump(self.proven(), wall);
-        let has_passed_mark = self.behind.is_some() && behind.mark <= now.wall;
-        if has_returned || has_passed_mark || self.trusted_from_ms <= now.monotonic_ms {
-            return OwnClock::trusted(now);
-        }
-
-        // The clock has left a time that was never trusted: it was wrong after a stop or a leap.
-        let was_ahead = self.behind.is_none() && is_far_before(self.without_set_back);
-        if was_ahead {
-            self.without_set_back = wall.max(self.proven());
-        }
-
-        // A leap ahead is a stop: the machine has probably slept.
-        if is_ahead(wall, self.without_set_back) {
-            self.without_gaps = Some(self.proven());
-        }
-        if !is_ahead(self.without_set_back, wall) {
-            self.without_set_back = wall;
-        }
+        debug_assert!(
+            self.wall <= self.without_set_back,
+            "a setback only makes a clock earlier"
+        );
         self
     }
 
@@ -221,6 +241,60 @@ impl OwnClock {
             waited_ms,
             highest,
         }
+    }
+
+    /// Notes the wall clock, and starts the hour again if that has jumped.
+    fn take_reading(&mut self, now: ClockReading) {
+        let wall = offset(now.wall, now);
+
+        // A time server may step a drifting clock by 2 s every ten minutes. If each step started the
+        // hour again, it would never end. So it goes on through steps of up to a minute.
+        let is_untrusted = is_jump(self.proven(), self.wall);
+        let hour_goes_on = is_untrusted && self.wall.abs_diff(wall) <= CLOCK_OFF_MS;
+        if is_jump(self.wall, wall) && !hour_goes_on {
+            self.trusted_from_ms = now.monotonic_ms + CLOCK_UNTRUSTED_MS;
+        }
+        self.wall = wall;
+    }
+
+    /// The state of the reading that was just taken. `certain_before` is the mark for a clock that
+    /// has only now fallen behind.
+    fn state(&self, now: ClockReading, certain_before: WallMs) -> ClockState {
+        let behind = self.behind.unwrap_or(Behind {
+            mark: certain_before,
+            since_start: false,
+        });
+        let has_passed_mark = behind.mark <= now.wall;
+        let has_waited = self.trusted_from_ms <= now.monotonic_ms;
+
+        match (behind.since_start, self.distance()) {
+            (true, _) if has_passed_mark => ClockState::CaughtUp,
+            (true, _) => ClockState::BehindSinceStart,
+            (false, _) if has_waited => ClockState::Trusted,
+            (false, Distance::FarBeforeProven) if has_passed_mark => ClockState::Trusted,
+            (false, Distance::FarBeforeProven) => ClockState::Behind(behind),
+            (false, Distance::AtProven) => ClockState::Trusted,
+            (false, Distance::FromShown(ms)) => match ms {
+                ..FAR_BACK_MS => ClockState::LeapUndone,
+                FAR_BACK_MS..JUMP_BACK_MS => ClockState::SetBack,
+                JUMP_BACK_MS..=JUMP_AHEAD_MS => ClockState::RunningOn,
+                _ => ClockState::LeaptAhead,
+            },
+        }
+    }
+
+    fn distance(&self) -> Distance {
+        match self.wall.saturating_sub(self.proven()) {
+            ..FAR_BACK_MS => Distance::FarBeforeProven,
+            JUMP_BACK_MS..=JUMP_AHEAD_MS => Distance::AtProven,
+            _ => Distance::FromShown(self.wall.saturating_sub(self.without_set_back)),
+        }
+    }
+
+    /// The clock is not behind, and would have this offset if it had not been set back.
+    fn go_on_from(&mut self, without_set_back: i64) {
+        self.without_set_back = without_set_back;
+        self.behind = None;
     }
 
     /// The last trusted time, plus the time for which the node has run since.

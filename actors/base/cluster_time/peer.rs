@@ -136,8 +136,9 @@ impl PeerClock {
 
     /// Notes the `next` report, and returns whether it replaces this one.
     ///
-    /// A delay on the way or a hang of this node makes a clock seem to have gone back. So a report
-    /// that is earlier than expected counts only if the following ones are too.
+    /// A report of 12:00:00 that is delayed until 12:00:02 looks like a clock that was set back by
+    /// two seconds. So a report that is earlier than expected counts only if those of the following
+    /// three seconds are too.
     pub(super) fn admit(&mut self, next: &PeerClock) -> bool {
         if self.shown <= next.shown.saturating_add_unsigned(PEER_CLOCK_DELAY_MS_MAX) {
             return true;
@@ -148,8 +149,9 @@ impl PeerClock {
 
     /// The pause of this machine since the peer's `earlier` report, if there was one.
     ///
-    /// The evidence is that more time has passed on the peer's monotonic clock than on this node's.
-    /// Its wall clock proves nothing, even if the peer trusts it, because it may have been set.
+    /// If two reports were sent 600 s apart by the peer's monotonic clock, and have arrived 1 s apart
+    /// by this node's, this machine has stood still for 599 s. The peer's wall clock proves nothing,
+    /// even if the peer trusts it, because it may have been set.
     pub(super) fn pause_since(&self, earlier: &PeerClock) -> Option<Pause> {
         let there_ms = self.sent_ms.saturating_sub(earlier.sent_ms);
         let here_ms = self.arrived_ms.saturating_sub(earlier.arrived_ms);
@@ -164,8 +166,9 @@ impl PeerClock {
         Some(Pause { from, to })
     }
 
-    /// A clock that agreed with the one which has revealed a pause may have moved as far. That
-    /// holds until it reports again.
+    /// A clock that agreed with the one which has revealed a pause may have moved as far. If one peer
+    /// has gone from 12:00 to 12:10, another that seems to show 12:00 counts as "at most 12:10" until
+    /// it reports again. Otherwise it would outvote the first, together with this node's clock.
     pub(super) fn allow_for(&mut self, pause: Pause) {
         if !is_behind(self.shown, pause.from) && self.shown < pause.to {
             self.lag_ms = self.lag_ms.max(pause.to.abs_diff(self.shown));
