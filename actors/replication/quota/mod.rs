@@ -12,14 +12,15 @@ mod core;
 
 pub use self::core::{CallerQuotas, QuotaScope, WriteDemand};
 
-use self::core::{Recount, ScopeCount, ScopeUsage};
+use self::core::{PerScope, Recount, ScopeCount, ScopeUsage};
 use crate::totals;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::OwnedMutexGuard;
 use troupe_base::clock::monotonic_now;
 use troupe_base::limits::{QUOTA_SCOPES_MAX, SHARD_COUNT, WRITE_TIMEOUT_S};
+use troupe_base::lock;
 use troupe_base::request_context::{current_account, on_account};
 use troupe_quorum::router::Router;
 use troupe_shard::Quota;
@@ -28,10 +29,8 @@ use troupe_store::totals::Growth;
 /// The scopes that this node has counted.
 #[derive(Default)]
 pub(crate) struct QuotaScopes {
-    keys: ScopeTable,
-    users: ScopeTable,
-    /// For their writes in flight. They are never counted here.
-    buckets: ScopeTable,
+    /// Buckets are in theirs only for their writes in flight, because the shards count them.
+    tables: PerScope<ScopeTable>,
 }
 
 /// Room in the quotas of a key, a user and a bucket, for one write. If it is dropped, the write's
@@ -39,7 +38,7 @@ pub(crate) struct QuotaScopes {
 #[must_use]
 pub struct QuotaReservation {
     router: Arc<Router>,
-    scopes: [Option<Arc<TrackedScope>>; 3],
+    scopes: PerScope<Option<Arc<TrackedScope>>>,
     reserved: Growth,
     quota: Quota,
 }
@@ -64,14 +63,17 @@ impl QuotaScopes {
         caller: &CallerQuotas,
         demand: WriteDemand,
     ) -> QuotaReservation {
-        let scopes = [
-            caller.key.as_ref().map(|(scope, _)| self.keys.get(scope)),
-            caller.user.as_ref().map(|(scope, _)| self.users.get(scope)),
-            router
-                .shards()
-                .quota(caller.bucket)
-                .map(|_| self.buckets.get(&QuotaScope::of_prefix(caller.bucket, ""))),
-        ];
+        let tables = &self.tables;
+        let whole_bucket = || QuotaScope::of_prefix(caller.bucket, "");
+        let bucket_quota = router.shards().quota(caller.bucket);
+        let scopes = PerScope {
+            key: caller.key.as_ref().map(|(scope, _)| tables.key.get(scope)),
+            user: caller
+                .user
+                .as_ref()
+                .map(|(scope, _)| tables.user.get(scope)),
+            bucket: bucket_quota.map(|_| tables.bucket.get(&whole_bucket())),
+        };
         let quotas = |usage| {
             let bucket = router.shards().quota(caller.bucket).unwrap_or_default();
             caller.quotas(
@@ -82,43 +84,36 @@ impl QuotaScopes {
             )
         };
 
-        // Count the key's and the user's scope again where that is due.
+        // Count the key's and the user's scope again where that is due. The write may wait for the
+        // first count, so the second decision looks at the usage anew.
+        let usage = || {
+            let of_scope = |scope: &Option<Arc<TrackedScope>>| Some(*scope.as_ref()?.usage());
+            scopes.each_ref().map(|it| of_scope(it).unwrap_or_default())
+        };
         let nodes = router.layout().version().roles.len();
-        let [counted @ .., _bucket] = &scopes;
-        for (at, scope) in counted.iter().enumerate() {
-            let Some(scope) = scope else { continue };
-            if demand.growth == Growth::default() {
-                continue;
-            }
-
-            let usage = scopes.each_ref().map(|scope| {
-                scope
-                    .as_ref()
-                    .map(|scope| *scope.usage())
-                    .unwrap_or_default()
-            });
-            let has_credit = usage[at].has_credit(quotas(usage)[at], demand.growth, nodes);
-            match usage[at].recount(scope.now_ms(), !has_credit) {
-                Recount::NotYet => {}
-                Recount::InBackground => scope.count_in_background(router),
-                Recount::BeforeTheWrite => {
-                    scope.count_after(router, usage[at].counts_begun()).await;
-                }
-            }
+        let growth = demand.growth;
+        let grows = growth != Growth::default();
+        if grows && let Some(scope) = &scopes.key {
+            let usage = usage();
+            let has_credit = usage.key.has_credit(quotas(usage).key, growth, nodes);
+            scope.count_if_due(router, usage.key, has_credit).await;
+        }
+        if grows && let Some(scope) = &scopes.user {
+            let usage = usage();
+            let has_credit = usage.user.has_credit(quotas(usage).user, growth, nodes);
+            scope.count_if_due(router, usage.user, has_credit).await;
         }
 
         // All scopes stay locked until the room is taken, so no other write gets the same room.
         let locked = scopes
             .each_ref()
             .map(|scope| scope.as_deref().map(TrackedScope::usage));
-        let [of_key, of_user, of_bucket] = quotas(
-            locked
-                .each_ref()
-                .map(|usage| usage.as_deref().copied().unwrap_or_default()),
-        );
-        let quota = of_key.and(of_user).and(of_bucket);
+        let usage = locked
+            .each_ref()
+            .map(|usage| usage.as_deref().copied().unwrap_or_default());
+        let quota = quotas(usage).combined();
         let reserved = demand.within(quota);
-        for mut usage in locked.into_iter().flatten() {
+        for mut usage in locked.into_values().flatten() {
             usage.begin_write(reserved);
         }
 
@@ -132,14 +127,14 @@ impl QuotaScopes {
 
     /// See [`super::Replicas::recount_key`].
     pub(crate) async fn recount_key(&self, router: &Arc<Router>, scope: &QuotaScope) {
-        let scope = self.keys.get(scope);
+        let scope = self.tables.key.get(scope);
         let counts_begun = scope.usage().counts_begun();
         scope.count_after(router, counts_begun).await;
     }
 
     /// See [`super::Replicas::stored_bytes_of_key`].
     pub(crate) fn stored_bytes_of_key(&self, router: &Arc<Router>, scope: &QuotaScope) -> u64 {
-        let scope = self.keys.get(scope);
+        let scope = self.tables.key.get(scope);
         let usage = *scope.usage();
         if usage.recount(scope.now_ms(), usage.has_changed()) != Recount::NotYet {
             scope.count_in_background(router);
@@ -156,16 +151,15 @@ impl QuotaReservation {
 
     /// Whether the caller has temporary credentials.
     pub fn is_of_user(&self) -> bool {
-        matches!(self.scopes, [_, Some(_), _])
+        self.scopes.user.is_some()
     }
 
     /// Ends the reservation of a write that has been stored, or that certainly never will be.
     pub fn end(mut self, is_stored: bool) {
         let reserved = std::mem::take(&mut self.reserved);
-        self.scopes
-            .iter()
-            .flatten()
-            .for_each(|scope| scope.usage().end_write(reserved, is_stored));
+        for scope in self.scopes.each_ref().into_values().flatten() {
+            scope.usage().end_write(reserved, is_stored);
+        }
     }
 }
 
@@ -177,10 +171,9 @@ impl Drop for QuotaReservation {
             let reserved = self.reserved;
             self.router.spawn(async move {
                 tokio::time::sleep(Duration::from_secs(WRITE_TIMEOUT_S)).await;
-                scopes
-                    .iter()
-                    .flatten()
-                    .for_each(|scope| scope.usage().end_write(reserved, true));
+                for scope in scopes.into_values().flatten() {
+                    scope.usage().end_write(reserved, true);
+                }
             });
         }
     }
@@ -188,7 +181,7 @@ impl Drop for QuotaReservation {
 
 impl ScopeTable {
     fn get(&self, scope: &QuotaScope) -> Arc<TrackedScope> {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = lock(&self.0);
         if let Some(tracked) = table.get(scope) {
             return Arc::clone(tracked);
         }
@@ -209,12 +202,26 @@ impl ScopeTable {
 
 impl TrackedScope {
     fn usage(&self) -> MutexGuard<'_, ScopeUsage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.usage)
     }
 
     fn now_ms(&self) -> u64 {
         let age = monotonic_now().saturating_duration_since(self.created);
         u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Counts the scope if its `usage` is old, or leaves this node no credit for a write.
+    async fn count_if_due(
+        self: &Arc<Self>,
+        router: &Arc<Router>,
+        usage: ScopeUsage,
+        has_credit: bool,
+    ) {
+        match usage.recount(self.now_ms(), !has_credit) {
+            Recount::NotYet => {}
+            Recount::InBackground => self.count_in_background(router),
+            Recount::BeforeTheWrite => self.count_after(router, usage.counts_begun()).await,
+        }
     }
 
     fn count_in_background(self: &Arc<Self>, router: &Arc<Router>) {

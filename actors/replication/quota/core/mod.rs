@@ -31,6 +31,16 @@ pub struct CallerQuotas {
     pub has_neighbours: bool,
 }
 
+/// One value for each of the three scopes in which a write needs room.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PerScope<T> {
+    /// All that the caller's access key may write to.
+    pub(super) key: T,
+    /// The prefix of temporary credentials.
+    pub(super) user: T,
+    pub(super) bucket: T,
+}
+
 /// What a write asks of the quotas, judged without reading an item.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteDemand {
@@ -95,22 +105,63 @@ impl QuotaScope {
     }
 }
 
+impl<T> PerScope<T> {
+    /// Calls `change` for the key, the user and the bucket, in the order in which they are locked.
+    pub(super) fn map<U>(self, mut change: impl FnMut(T) -> U) -> PerScope<U> {
+        PerScope {
+            key: change(self.key),
+            user: change(self.user),
+            bucket: change(self.bucket),
+        }
+    }
+
+    pub(super) fn each_ref(&self) -> PerScope<&T> {
+        PerScope {
+            key: &self.key,
+            user: &self.user,
+            bucket: &self.bucket,
+        }
+    }
+
+    pub(super) fn into_values(self) -> impl Iterator<Item = T> {
+        [self.key, self.user, self.bucket].into_iter()
+    }
+}
+
+impl PerScope<Quota> {
+    /// The quota of a write that has to fit into all three.
+    pub(super) fn combined(self) -> Quota {
+        self.key.and(self.user).and(self.bucket)
+    }
+}
+
 impl CallerQuotas {
     /// The quotas of the key, the user and the bucket, given their usage. The shards count the
     /// bucket, so only its writes in flight are added to `bucket`.
     pub(super) fn quotas(
         &self,
         bucket: Quota,
-        [key, user, in_bucket]: [ScopeUsage; 3],
+        usage: PerScope<ScopeUsage>,
         factor: u64,
         free_bytes: u64,
-    ) -> [Quota; 3] {
-        let bucket = in_bucket.with_writes_in_flight(bucket);
+    ) -> PerScope<Quota> {
+        let bucket = usage.bucket.with_writes_in_flight(bucket);
         let key_max = self.key.as_ref().map(|(_, max)| *max);
-        let mut of_key = Quota::new(QuotaOwner::Key, None, key_max, key.estimate(), free_bytes);
+        let mut of_key = Quota::new(
+            QuotaOwner::Key,
+            None,
+            key_max,
+            usage.key.estimate(),
+            free_bytes,
+        );
         of_key.outcomes.key = key_max.map(|max| max.max(QUOTA_ALLOWANCE_BYTES_MIN));
 
-        let unshared = |of_user: Quota| [of_key, of_user, bucket].map(|quota| quota.times(factor));
+        let with_user = |user: Quota| PerScope {
+            key: of_key,
+            user,
+            bucket,
+        };
+        let unshared = |of_user: Quota| with_user(of_user).map(|quota| quota.times(factor));
         let Some((_, bytes_max)) = self.user else {
             return unshared(Quota::default());
         };
@@ -119,7 +170,7 @@ impl CallerQuotas {
             QuotaOwner::User,
             None,
             bytes_max,
-            user.estimate(),
+            usage.user.estimate(),
             free_bytes,
         );
         let smallest = [bucket, of_key, own]
@@ -132,8 +183,8 @@ impl CallerQuotas {
         }
 
         let is_move = factor > 1;
-        let share = share(bucket.and(of_key), user, bytes_max, is_move);
-        [of_key, own.times(factor).and(share), bucket]
+        let share = share(bucket.and(of_key), usage.user, bytes_max, is_move);
+        with_user(own.times(factor).and(share))
     }
 }
 

@@ -159,17 +159,15 @@ fn of_user(prefix: &str, max: Option<u64>, factor: u64, [own, all]: [Growth; 2])
         user,
         has_neighbours: !prefix.is_empty(),
     };
-    let mut usage = [
-        ScopeUsage::default(),
-        counted(1000, 1),
-        ScopeUsage::default(),
-    ];
-    usage[1].begin_write(own);
-    usage[2].begin_write(all);
+    let mut usage = PerScope {
+        user: counted(1000, 1),
+        ..PerScope::default()
+    };
+    usage.user.begin_write(own);
+    usage.bucket.begin_write(all);
     caller
         .quotas(quota(10_000, 3000), usage, factor, u64::MAX)
-        .into_iter()
-        .fold(Quota::default(), Quota::and)
+        .combined()
 }
 
 #[test]
