@@ -463,8 +463,24 @@ impl ShardCore {
         Ok(staged)
     }
 
-    /// Stages a leader's request. The reply is valid once [`Effect::Answer`] reports success.
-    /// [`Event::Submit`] must be the next event.
+    /// Stages a leader's request: this is the acceptor's part in Paxos. The reply is valid once
+    /// [`Effect::Answer`] reports success. [`Event::Submit`] must be the next event.
+    ///
+    /// The acceptor decides what the request does to the register. This function adds what needs the
+    /// rest of the shard: the rows that a promise reports, and the commit that a reply waits for.
+    ///
+    /// | request | the register | reply |
+    /// |---|---|---|
+    /// | any, below the promised ballot | stays | `Rejected` |
+    /// | Prepare | promises the ballot | `Promised`, with the rows and outcomes that it asks for |
+    /// | Prepare with an offer, where those would be no news to the leader | accepts the offer | `Accepted` |
+    /// | Accept | accepts the proposal | `Accepted` |
+    /// | Accept at a sole replica | accepts it, and closes it in the commit of its items | `Finished` |
+    ///
+    /// No reply may state what a crash could undo. If the register has promised ballot 8 in a batch
+    /// that is not on disk yet, a second Prepare for 8 changes nothing, but waits for that batch.
+    /// Otherwise the replica could restart with ballot 7, and accept what it has promised to reject.
+    /// In the same way, a promise waits for the commit of each uncommitted row that it reports.
     ///
     /// `is_sole` says that the leader is this node, and that its layout has no other replica. This
     /// one then counts as complete even if it has lost data, as it does for reads, and stores a
@@ -499,6 +515,7 @@ impl ShardCore {
 
         let is_complete = status.may_vote() || is_sole;
         let reply = match request {
+            // A sole replica is a majority, so whatever it accepts is chosen.
             RegisterRequest::Accept { id, proposal, .. } if is_sole && register.accepted == *id => {
                 let merged = self.merge_states(now, &proposal.states, false, None, read)?;
                 staged = Staged {
@@ -516,6 +533,8 @@ impl ShardCore {
                 offer,
                 ..
             } => {
+                // The overlay is newer than the snapshot. A leader that saw only the snapshot could
+                // find a lock free that its own last proposal has taken.
                 let bytes_max = self.limits.proposal_bytes_max;
                 let rows = read_for_leader(items, ids, bytes_max, read_outcome, |query| {
                     Ok(match &self.await_uncommitted(&query.key, &mut staged) {
@@ -536,7 +555,9 @@ impl ShardCore {
                     ..promise
                 };
 
-                // A promise that was cut to size says nothing of the rows after the cut.
+                // The leader has evaluated the offer on its own rows. That result stands if this
+                // replica has nothing newer, which saves the round of Accept. A promise that was cut
+                // to size says nothing of the rows after the cut.
                 let is_whole =
                     promise.items.len() == items.len() && promise.outcomes.len() == ids.len();
                 match offer {
