@@ -3,9 +3,10 @@
 //! Tokio's blocking pool panics if the system refuses its first thread, which can happen at any
 //! time under a memory or thread limit. This module returns an error instead.
 
+use crate::lock;
 use crate::process;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use tokio::sync::oneshot;
 
@@ -46,7 +47,7 @@ pub async fn run_or_inline<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BlockingError> {
     let kept = Arc::new(Mutex::new(Some(work)));
-    let take = |kept: &Mutex<Option<_>>| kept.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let take = |kept: &Mutex<Option<_>>| lock(kept).take();
     let given = Arc::clone(&kept);
     match run(move || take(&given).map(|work| work())).await {
         Ok(result) => result.ok_or(BlockingError::Panicked),

@@ -12,9 +12,10 @@
 //! | end with the node | a job ends with its task; blocking work asks [`Stop`] |
 
 use crate::clock::monotonic_now;
+use crate::lock;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::yield_now;
@@ -86,7 +87,7 @@ impl<T: Clone> Progress<T> {
 
     /// The counters, for a change. Reports wait for the guard, so do not hold it during I/O.
     pub fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -9,10 +9,11 @@ use crate::account::Account;
 use crate::clock::monotonic_now;
 use crate::ids::NodeId;
 use crate::limits::CORRELATION_IDS_MAX;
+use crate::lock;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 /// The target of the log lines that follow a request through the cluster.
@@ -201,7 +202,7 @@ impl RequestContext {
     }
 
     fn peers_now(&self) -> MutexGuard<'_, PeerWaits> {
-        self.0.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.peers)
     }
 }
 

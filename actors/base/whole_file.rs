@@ -5,12 +5,13 @@
 //! NAME.new    the previous version; the next one is written into its blocks
 //! ```
 
+use crate::lock;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// What a disk writes as a whole or not at all.
 const SECTOR_BYTES: usize = 512;
@@ -39,7 +40,7 @@ impl WholeFile {
     /// # Errors
     /// As for [`replace`].
     pub fn save(&self, bytes: Vec<u8>) -> io::Result<()> {
-        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = lock(&self.saved);
         if !saved.take().is_some_and(|old| self.overwrite(&old, &bytes)) {
             replace(&self.folder, self.name, &bytes)?;
         }

@@ -13,13 +13,14 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_base::job::{Pace, Progress, Stop};
 use troupe_base::limits::{AUDIT_STEP_BYTES, DAMAGED_ITEMS_MAX, REPAIR_BYTES_PER_S, SHARD_COUNT};
+use troupe_base::lock;
 use troupe_base::{blocking, job, whole_file};
 use troupe_control::Control;
 use troupe_replication::Replicas;
@@ -367,9 +368,7 @@ impl RepairRun<'_> {
             },
             ..
         } = self.shared;
-        let _guard = partition_lock
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _guard = lock(partition_lock);
         runtime.block_on(shards.verify_rows(partition.shard(), SegmentSet::of([partition])));
 
         let mut replaced: Vec<SortKey> = Vec::new();

@@ -1,11 +1,12 @@
 //! What a node knows of its users' revocations.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{CUT_OFF_AFTER_MS, REVOCATION_USERS_MAX};
+use troupe_base::lock;
 use troupe_base::process::lease_now;
 use troupe_control::{KeyId, Revocation};
 use troupe_quorum::ReadError;
@@ -89,7 +90,7 @@ impl RevocationCache {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, CachedUsers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use troupe_base::account::processor::time_sliced;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::SIGNAL_RETRY_MS;
+use troupe_base::lock;
 use troupe_causality::SeenMarker;
 use troupe_control::layout::LayoutLag;
 use troupe_polls::bucket_watch::subscribe_to_log;
@@ -487,9 +488,7 @@ impl Inner {
     }
 
     fn subscribers(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), AbortHandle>> {
-        self.subscribers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.subscribers)
     }
 }
 

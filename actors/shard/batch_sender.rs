@@ -14,7 +14,7 @@ use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use troupe_base::ids::{NodeId, ShardIndex, WriterId};
@@ -23,6 +23,7 @@ use troupe_base::limits::{
     MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PEER_TICK_MS, PIECE_BYTES_MAX,
     UNSHARED_WRITERS_MERGES_MAX, WRITE_TIMEOUT_S,
 };
+use troupe_base::lock;
 use troupe_base::request_context::CorrelationIds;
 use troupe_base::request_context::RequestContext;
 use troupe_causality::Context;
@@ -280,7 +281,7 @@ impl MergeSender {
         shard: ShardIndex,
         clock: &Context,
     ) -> Option<(Context, Omitted)> {
-        let mut all = self.unshared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.unshared);
         let Some(unshared) = all.get_mut(&(peer, shard)) else {
             return short_clock::shorten(clock, &BTreeSet::new());
         };
@@ -341,10 +342,7 @@ impl MergeSender {
                 writers,
                 merges_left: UNSHARED_WRITERS_MERGES_MAX,
             };
-            self.unshared
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .insert((merge.peer, shard), unshared);
+            lock(&self.unshared).insert((merge.peer, shard), unshared);
         }
 
         self.send(

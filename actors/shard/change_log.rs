@@ -8,15 +8,14 @@
 use super::change_overflow::{Overflow, change_bytes};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
-};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use tokio::sync::Notify;
 use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 use troupe_base::knob::Knob;
 use troupe_base::limits::{
     CHANGE_LOG_BYTES_MAX, CHANGE_LOG_SCAN_MAX, CHANGE_LOGS_BYTES_MAX, CHANGE_OVERFLOW_DIVISOR,
 };
+use troupe_base::lock;
 use troupe_store::Write;
 
 /// Identifies one log of one bucket on one node.
@@ -297,10 +296,6 @@ impl ChangeLog {
             is_end: reached == end,
         }
     }
-}
-
-fn lock(log: &Mutex<ChangeLog>) -> MutexGuard<'_, ChangeLog> {
-    log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

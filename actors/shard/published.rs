@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use troupe_base::change_signal::ChangeSignal;
 use troupe_base::ids::WriterId;
@@ -129,11 +129,7 @@ impl Publisher {
 
         // Publish this before the clock: a reader that sees the next writer id must also see the
         // values under way of this one.
-        *self
-            .shared
-            .under_way
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = core.under_way().collect();
+        *lock(&self.shared.under_way) = core.under_way().collect();
 
         // Before the status: a replica that is complete has the registers of the others.
         if self.register_revision != core.acceptor().revision() {
@@ -165,11 +161,7 @@ impl Publisher {
     fn publish_register(&mut self, acceptor: &ShardAcceptor) {
         let register = PublishedRegister::of(acceptor);
         let is_open = register.kept.open.is_some();
-        *self
-            .shared
-            .register
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = register;
+        *lock(&self.shared.register) = register;
         self.register_revision = acceptor.revision();
         if is_open {
             self.proposal_accepted.notify_one();
@@ -179,16 +171,12 @@ impl Publisher {
 
 impl PublishedShard {
     pub(super) fn register(&self) -> Register {
-        self.register
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .kept
-            .clone()
+        lock(&self.register).kept.clone()
     }
 
     /// The register, if it has durably promised exactly `ballot`.
     pub(super) fn register_if_promised(&self, ballot: RegisterBallot) -> Option<Register> {
-        let register = self.register.lock().unwrap_or_else(PoisonError::into_inner);
+        let register = lock(&self.register);
         (register.is_promise_stored && register.kept.promised == ballot)
             .then(|| register.kept.clone())
     }
@@ -227,12 +215,7 @@ impl PublishedShard {
     }
 
     pub(super) fn under_way(&self) -> BTreeSet<WriterId> {
-        self.under_way
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-            .copied()
-            .collect()
+        lock(&self.under_way).iter().copied().collect()
     }
 
     pub(super) fn clock(&self) -> Context {

@@ -6,7 +6,7 @@ use super::{
 };
 use futures_util::task::AtomicWaker;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
@@ -14,6 +14,7 @@ use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, PartitionHash, SortKey};
 use troupe_base::limits::WRITE_TIMEOUT_S;
+use troupe_base::lock;
 use troupe_base::request_context::TimedWrite;
 use troupe_causality::SeenMarker;
 use troupe_control::layout::Layout;
@@ -242,7 +243,7 @@ impl Future for Tally {
 
 impl TallyShared {
     fn parts(&self) -> MutexGuard<'_, TallyState> {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.parts)
     }
 
     fn record(&self, at: usize, outcome: WriteOutcome) {

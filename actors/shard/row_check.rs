@@ -15,10 +15,11 @@
 //! that was empty when the store was opened needs none.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use troupe_base::ids::ShardIndex;
 use troupe_base::limits::{ROW_CHECKS_MAX, SHARD_COUNT};
+use troupe_base::lock;
 use troupe_store::integrity::row_check::{
     CheckDepth, Findings, Repair, check, check_some, plan_repair,
 };
@@ -182,8 +183,6 @@ impl RowChecker {
     }
 
     fn verified(&self, shard: ShardIndex) -> MutexGuard<'_, SegmentSet> {
-        self.verified[shard.index()]
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.verified[shard.index()])
     }
 }

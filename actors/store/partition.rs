@@ -293,19 +293,6 @@ impl CountersDelta {
         })
     }
 
-    /// The delta that undoes this one.
-    #[must_use]
-    pub fn negated(self) -> CountersDelta {
-        let [entries, conflicts, values, bytes] =
-            [self.entries, self.conflicts, self.values, self.bytes].map(i64::saturating_neg);
-        CountersDelta {
-            entries,
-            conflicts,
-            values,
-            bytes,
-        }
-    }
-
     /// The delta for an item that changes from `old` to `new`.
     pub fn between(old: &Item<'_>, new: &Item<'_>) -> CountersDelta {
         PartitionCounters::of(old).to(PartitionCounters::of(new))

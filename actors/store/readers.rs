@@ -24,6 +24,7 @@ use troupe_base::limits::{
     DISK_READ_TIMEOUT_S, LONG_READ_PAUSE_FACTOR, READER_IDLE_S, READER_STACK_BYTES,
     READER_THREADS_MAX, RESUMED_READS_MAX,
 };
+use troupe_base::lock;
 use troupe_base::process;
 use troupe_base::request_context::{RequestContext, current_account};
 
@@ -307,7 +308,7 @@ impl Pool {
     }
 
     fn state(&self) -> MutexGuard<'_, PoolState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -9,6 +9,7 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use troupe_base::ids::{BucketId, PartitionHash, ShardIndex};
 use troupe_base::limits::{SHARD_COUNT, SHARD_SEGMENTS};
+use troupe_base::lock;
 
 /// One of the [`SHARD_SEGMENTS`] parts of a shard: the partitions whose hashes share the eight
 /// bits after the shard's. It is one contiguous run of rows of items and of names.
@@ -257,10 +258,7 @@ impl SegmentDigests {
         shard: ShardIndex,
         snapshot: impl FnOnce() -> T,
     ) -> (T, ShardSegments) {
-        let _publishing = self
-            .publishing
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _publishing = lock(&self.publishing);
         (snapshot(), self.sums(shard))
     }
 
@@ -270,10 +268,7 @@ impl SegmentDigests {
         change: &SummaryChange,
         show_rows: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
-        let _publishing = self
-            .publishing
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _publishing = lock(&self.publishing);
         show_rows()?;
         if !change.is_empty() {
             self.apply(change);

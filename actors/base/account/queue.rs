@@ -15,8 +15,9 @@
 
 use super::Account;
 use crate::limits::IDLE_DEBTORS_MAX;
+use crate::lock;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// A queue that is first in, first out for each account, and fair between accounts. Its owner
@@ -349,7 +350,7 @@ impl FairSemaphore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

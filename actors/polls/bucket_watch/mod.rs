@@ -11,7 +11,7 @@ use self::core::{WatchPlan, WatchTable, WatcherId};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -20,6 +20,7 @@ use troupe_base::ids::{BucketId, NodeId, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{
     CHANGE_BYTES_FIXED, CHANGE_LOG_LINGER_S, CHANGE_PAGE_BYTES_MAX, WATCH_CHECK_MS,
 };
+use troupe_base::lock;
 use troupe_quorum::ReadError;
 use troupe_quorum::index::read_sets;
 use troupe_quorum::message::{Message, WireWatched, decode};
@@ -303,7 +304,7 @@ impl WatchedBuckets {
     }
 
     fn join(&self, router: &Arc<Router>, bucket: BucketId) -> Arc<WatchedBucket> {
-        let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = lock(&self.0);
         if let Some(watched) = buckets.get(&bucket).and_then(Weak::upgrade) {
             return watched;
         }
@@ -425,7 +426,7 @@ impl Shared {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

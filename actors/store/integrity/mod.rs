@@ -16,9 +16,10 @@ pub(super) mod shard_sums;
 pub(crate) mod witness;
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use troupe_base::ids::ItemKey;
 use troupe_base::limits::DAMAGED_ITEMS_MAX;
+use troupe_base::lock;
 
 /// The keys reported since the last [`DamagedRows::take`].
 #[derive(Debug, Default)]
@@ -28,7 +29,7 @@ impl DamagedRows {
     /// Queues a key. Beyond [`DAMAGED_ITEMS_MAX`] keys it is dropped, and its next reader reports
     /// it again.
     pub(crate) fn note(&self, key: ItemKey) {
-        let mut found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = lock(&self.0);
         if found.len() < DAMAGED_ITEMS_MAX {
             found.insert(key);
         }
@@ -36,6 +37,6 @@ impl DamagedRows {
 
     /// Drains the queue.
     pub fn take(&self) -> BTreeSet<ItemKey> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *lock(&self.0))
     }
 }

@@ -30,6 +30,7 @@ use troupe_base::limits::{
     CHECKPOINT_STEP_ROWS, DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS,
     RELAXED_SYNC_INTERVAL_MS, SUMMARY_STEP_ROWS,
 };
+use troupe_base::lock;
 
 /// A journal and memtables in front of a tree.
 #[derive(Debug)]
@@ -265,17 +266,17 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 
     fn progress(&self) -> WriteProgress {
-        *self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.progress)
     }
 
     /// Call it after changing a figure of [`WriteProgress`], before the writer's lock is released.
     fn publish(&self, writer: &WriteState<F>) {
-        *self.progress.lock().unwrap_or_else(PoisonError::into_inner) = writer.progress();
+        *lock(&self.progress) = writer.progress();
     }
 
     fn writer(&self) -> MutexGuard<'_, WriteState<F>> {
         // A panic in a committer or a checkpoint ends the process.
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.writer)
     }
 }
 
@@ -310,10 +311,7 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
         if self.writer().stalled.is_none() && !self.tree.is_low_on_space() {
             return Ok(());
         }
-        let _committing = self
-            .committing
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _committing = lock(&self.committing);
         self.reserve_space(SpaceNeed {
             shared_bytes: 0,
             own_bytes: FREE_SPACE_PROBE_BYTES,
@@ -348,10 +346,7 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
 /// Commits.
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     fn commit_group(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
-        let mut format = self
-            .committing
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut format = lock(&self.committing);
         let group = CommitGroup::of(writes)?;
         let began = monotonic_now();
 
@@ -435,10 +430,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Writes the format version past the journal, so that an older program finds it before it
     /// reads a record.
     fn raise_format(&self, version: FormatVersion) -> Result<(), CommitError> {
-        let _no_checkpoint_runs = self
-            .checkpoint
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _no_checkpoint_runs = lock(&self.checkpoint);
         if let Some(broken) = &self.writer().broken {
             return Err(broken.clone());
         }
@@ -546,10 +538,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Commits a group that is too large for the journal: checkpoints everything before it, then
     /// writes its rows and its sequence to the tree in one transaction.
     fn commit_to_tree(&self, rows: &WriteSet<'_>) -> Result<(), CommitError> {
-        let mut running = self
-            .checkpoint
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut running = lock(&self.checkpoint);
         self.checkpoint_all(&mut running)?;
 
         let mut writer = self.writer();
@@ -583,10 +572,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// # Errors
     /// [`CommitError`]: the tree accepts no more rows. The remaining ones are still in the journal.
     pub fn checkpoint(&self) -> Result<(), CommitError> {
-        let mut running = self
-            .checkpoint
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut running = lock(&self.checkpoint);
         self.checkpoint_all(&mut running)
     }
 
@@ -596,10 +582,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// # Errors
     /// [`CommitError`]: the transaction was not applied and can be retried.
     pub fn checkpoint_step(&self, rows_max: usize) -> Result<CheckpointStep, CommitError> {
-        let mut running = self
-            .checkpoint
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut running = lock(&self.checkpoint);
         self.step(&mut running, rows_max)
     }
 
@@ -753,7 +736,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// # Errors
     /// [`CommitError::Broken`]: the store accepts no more writes.
     pub fn sync_journal(&self) -> Result<(), CommitError> {
-        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _syncing = lock(&self.syncing);
         let writer = self.writer();
         // A sync after a failed one succeeds without storing what that one dropped.
         if let Some(broken) = &writer.broken {
@@ -1021,7 +1004,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
     /// Only the holder of the `checkpoint` lock changes them.
     fn sums(&self) -> MutexGuard<'_, Option<ShardSums>> {
-        self.sums.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.sums)
     }
 }
 

@@ -4,7 +4,7 @@
 //! be added to it. Copying in key order also fills pages completely and omits free ones.
 
 use super::OpenError;
-use super::databases::lock;
+use super::databases::lock_folder;
 use super::destination::Destination;
 use crate::StoreError;
 use crate::keys::environment::{self, FORMAT_KEY};
@@ -46,7 +46,7 @@ pub(crate) fn copy_rows(
 ) -> Result<(), CopyError> {
     let io = |source| OpenError::io(dir, source);
     fs::create_dir_all(dir).map_err(io)?;
-    let in_use = lock(dir)?;
+    let in_use = lock_folder(dir)?;
     let mut copy = Destination::create(dir)?.apply(&[environment_row(
         FORMAT_KEY,
         &environment::encode_format(UNFINISHED),

@@ -125,7 +125,7 @@ impl Drop for FolderLock {
 }
 
 /// Locks a folder exclusively. LMDB's own lock admits several processes.
-pub(super) fn lock(dir: &Path) -> Result<FolderLock, OpenError> {
+pub(super) fn lock_folder(dir: &Path) -> Result<FolderLock, OpenError> {
     let path = dir.join("in-use");
     let file = File::options()
         .create(true)
@@ -159,7 +159,7 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
         .max_readers(STORE_READERS_MAX);
 
     // SAFETY: A memory map is sound as long as no other process changes the file behind it. This
-    // process holds the folder's lock (`lock`, taken before), so that no other Troupe maps or
+    // process holds the folder's lock (`lock_folder`, taken before), so that no other Troupe maps or
     // writes `data.mdb`, and LMDB itself writes only pages that no reader's root reaches, ordered
     // by its own lock file, which is in use (`NO_LOCK` is never set). Within this process heed
     // refuses a second opening of the same folder. The one flag only advises the kernel.

@@ -8,9 +8,10 @@ use crate::keys::items;
 use crate::rows::{Keyspace, RawRow, RowBounds, RowIter, RowView};
 use crate::{FailureCause, StoreError};
 use heed::{RoTxn, WithoutTls};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use troupe_base::ids::{ItemKey, SortKey};
+use troupe_base::lock;
 
 /// A view of an LMDB environment.
 pub struct LmdbSnapshot<'s> {
@@ -83,10 +84,7 @@ impl<'s> LmdbSnapshot<'s> {
 impl Probe<'_> {
     /// Whether the pages from the root to the leaf of `key` are in memory.
     fn holds_path(&self, cache: &PageCache, keyspace: Keyspace, key: &[u8]) -> bool {
-        let mut last = self
-            .last_leaf
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last_leaf);
         if let Some((of, leaf, is_present)) = &*last
             && *of == keyspace
             && &leaf.low[..] <= key

@@ -4,7 +4,8 @@ use super::compact::{CompactionStep, Compactor, InstallStep};
 use super::copy::CopyError;
 use super::data_file::{DataFile, PageUse, Reservation, StoreStats};
 use super::databases::{
-    Databases, FolderLock, LmdbOptions, RowTable, clear_stale_readers, lock, open_environment,
+    Databases, FolderLock, LmdbOptions, RowTable, clear_stale_readers, lock_folder,
+    open_environment,
 };
 use super::error::{OpenAbort, OpenError};
 use super::packing;
@@ -21,9 +22,10 @@ use heed::{Env, RwTxn, WithoutTls};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::limits::STORE_HEADROOM_BYTES;
+use troupe_base::lock;
 use troupe_base::machine;
 use troupe_base::whole_file::sync_dir;
 
@@ -56,7 +58,7 @@ impl LmdbTree {
     pub fn open(dir: &Path, options: &LmdbOptions) -> Result<LmdbTree, OpenError> {
         let io = |source| OpenError::io(dir, source);
         fs::create_dir_all(dir).map_err(io)?;
-        let in_use = lock(dir)?;
+        let in_use = lock_folder(dir)?;
 
         lost_files::check(dir, dir, false)?;
         lost_files::remove_unfinished(dir).map_err(io)?;
@@ -170,9 +172,7 @@ impl LmdbTree {
     }
 
     fn compactor(&self) -> MutexGuard<'_, Compactor> {
-        self.compactor
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.compactor)
     }
 
     fn mark_clean(&self) -> heed::Result<()> {
