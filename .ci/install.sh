@@ -4,13 +4,14 @@
 packages() {
     local name
     provide_conda garage || true
-    provide libfaketime tmux nginx caddy haproxy prometheus systemd nodejs node-aws4 || true
+    provide libfaketime tmux nginx caddy haproxy strace prometheus systemd nodejs node-aws4 || true
     provide mergerfs exfat-fuse exfatprogs ntfs-3g jq xz-utils zstd || true
     for name in blackbox deploy/kubernetes deploy/grafana clients/signers clients/openapi; do
         provide_python "$name" || true
     done
     provide_conda helm kubernetes-helm || true
     provide_conda traefik || true
+    provide_current_caddy || true
     provide chromium node-typescript node-keyv esbuild node-yjs || true
     provide_python console || true
     provide_python clients/python_js || true
@@ -123,6 +124,11 @@ install_conda() { # PROGRAM PACKAGE
         command -v micromamba >/dev/null \
             && micromamba create --quiet --yes --prefix "$shared/conda-$1" --channel conda-forge "$2"
     }
+}
+
+# Installs conda-forge's Caddy as $shared/conda-caddy/bin/caddy. The one on the path stays Debian's, which is years older.
+provide_current_caddy() {
+    locked conda once caddy micromamba create --quiet --yes --prefix "$shared/conda-caddy" --channel conda-forge caddy
 }
 
 # Without conda-forge it is built from its source, which takes minutes.

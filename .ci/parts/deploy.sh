@@ -76,6 +76,10 @@ try_dashboard() { # FOLDER
 # The recipes for reverse proxies in docs/how-to/proxy.md.
 proxies() {
     local name proxies=()
+    if ! provide strace; then
+        skip "the recipes for proxies" "apt cannot install strace"
+        return
+    fi
     for name in nginx caddy haproxy; do
         if provide "$name"; then
             proxies+=("$(command -v "$name")")
@@ -83,6 +87,11 @@ proxies() {
             skip "the recipe for $name" "apt cannot install it"
         fi
     done
+    if provide_current_caddy; then
+        proxies+=("$shared/conda-caddy/bin/caddy")
+    else
+        skip "the recipe for a current Caddy" "micromamba is missing or cannot install it"
+    fi
     if provide_conda traefik; then
         proxies+=("$(command -v traefik)")
     else

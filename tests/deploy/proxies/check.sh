@@ -2,6 +2,8 @@
 # Runs the recipes of docs/how-to/proxy.md on loopback. Of their two nodes, the second is down.
 #
 #   tests/deploy/proxies/check.sh TROUPE K2V-CLI PROXY...    the programs' paths; a proxy is nginx, caddy, haproxy or traefik
+#
+# It needs strace, and the right to trace a process.
 set -euo pipefail
 page=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../../docs/how-to/proxy.md")
 lossy_nodes=$(realpath "$(dirname "${BASH_SOURCE[0]}")/lossy_nodes.py")
@@ -44,8 +46,8 @@ run_nginx() { # PROGRAM [SED-SCRIPT]
     exec "$1" -p "$scratch" -c nginx.conf -e stderr
 }
 
-run_caddy() { # PROGRAM
-    { printf '{\nadmin off\nauto_https off\n}\n' && recipe caddyfile; } >Caddyfile
+run_caddy() { # PROGRAM [SED-SCRIPT]
+    { printf '{\nadmin off\nauto_https off\n}\n' && recipe caddyfile | sed "${2:-}"; } >Caddyfile
     exec "$1" run
 }
 
@@ -124,6 +126,7 @@ check_lost_answers() { # PROGRAM
         [ "$(grep -cx "$method" writes.log)" -eq 2 ] || fail "$1 did not send each $method exactly once"
     done
     check_unfinished_pipeline "$1"
+    [ "${1##*/}" != caddy ] || check_whole_answers "$1"
     kill "$nodes"
 }
 
@@ -138,6 +141,36 @@ check_unfinished_pipeline() { # PROGRAM
 gets_first_line() { # HTTP-VERSION
     curl --silent --no-buffer --compressed --max-time 1 "$1" --data-binary '{}' "$K2V_ENDPOINT/b?pipeline=" >lines.log || true
     grep -q '^{"index":0.*}$' lines.log
+}
+
+# Over HTTP/1.1, Go's server closes the body of a request when its answer begins. The thread that has forwarded the body reads once
+# more to find its end. If that read comes late, it fails, and the proxy closes its connection to the node. Caddy's `request_body`
+# remembers the end, so the read succeeds.
+check_whole_answers() { # PROGRAM
+    start_busy_proxy "$1"
+    gets_whole_answer && gets_whole_answer || fail "$1 cuts off an answer"
+    stop_proxy
+
+    # Shows that the delays provoke the fault.
+    start_busy_proxy "$1" '/request_body {/,/}/d'
+    await gets_cut_answer
+    stop_proxy
+}
+
+# Each thread of this proxy is held up after a write, as on a busy machine.
+start_busy_proxy() { # PROGRAM [ARGUMENT]
+    start_proxy "$@"
+    : >strace.log
+    strace --follow-forks --output=/dev/null --trace=write --inject=write:delay_exit=30ms --attach="$proxy" 2>strace.log &
+    await grep -q attached strace.log
+}
+
+gets_whole_answer() {
+    curl --silent --http1.1 --data-binary '[]' "$K2V_ENDPOINT/b?search=" >lines.log && grep -qx last lines.log
+}
+
+gets_cut_answer() {
+    ! gets_whole_answer
 }
 
 is_watched() { # PARTITION
@@ -156,13 +189,15 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -su
 cat certificate.pem key.pem >k2v.pem
 export SSL_CERT_FILE=$scratch/certificate.pem CURL_CA_BUNDLE=$scratch/certificate.pem
 
+runs=0
 for program in "${programs[@]:2}"; do
     name=${program##*/}
     start_proxy "$program"
-    check_calls "$name"
+    # Two versions of a proxy must not share their items.
+    check_calls "$name-$((++runs))"
     stop_proxy
     check_lost_answers "$program"
-    echo "$name: the recipe works"
+    echo "$program: the recipe works"
     [ "$name" = nginx ] || continue
     start_proxy "$program" '/proxy_set_header Host/d'
     ! "$cli" doctor -o jsonl >doctor.log 2>&1 || fail "doctor accepts a replaced Host header"

@@ -1,9 +1,10 @@
 """Two nodes that lose the answer to every write. They print their port, and then the method of each write.
 
-Of a Pipeline's answer they send only the first line, as if the other entries were slow.
+Of a Pipeline's answer they send only the first line, as if the other entries were slow. They answer a ReadBatch in two parts.
 """
 
 import threading
+import time
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -27,12 +28,19 @@ class Node(BaseHTTPRequestHandler):
     def write(self) -> None:
         self.rfile.read(int(self.headers.get("content-length", 0)))
         if "?pipeline" in self.path:
-            return self.begin_pipeline()
+            return self.begin_answer(b'{"index":0,"alone":true}\n')
+        if "?search" in self.path:
+            return self.answer_in_two_parts()
         print(self.command, flush=True)
         self.close_connection = True
 
-    def begin_pipeline(self) -> None:
-        line = b'{"index":0,"alone":true}\n'
+    def answer_in_two_parts(self) -> None:
+        self.begin_answer(b"first\n")
+        # Longer than check.sh holds up a thread of the proxy.
+        time.sleep(0.2)
+        self.wfile.write(b"5\r\nlast\n\r\n0\r\n\r\n")
+
+    def begin_answer(self, line: bytes) -> None:
         self.send_response_only(200)
         self.send_header("content-type", "application/x-ndjson")
         self.send_header("transfer-encoding", "chunked")
