@@ -1,0 +1,72 @@
+# `.ci/run changed`: the parts of the gate that a change can affect.
+
+# Sets $changed_files: the files that differ from where this work has left TROUPE_BASE, committed or not.
+find_changed_files() {
+    local base=${TROUPE_BASE:-}
+    [ -n "$base" ] || base=$(git rev-parse --verify --quiet origin/main || echo main)
+    base=$(git merge-base HEAD "$base") || fail "set TROUPE_BASE to the commit or branch that your change builds on"
+    mapfile -t changed_files < <(git diff --name-only --no-renames "$base" && git ls-files --others --exclude-standard)
+    [ ${#changed_files[@]} -gt 0 ] || fail "nothing differs from $base: set TROUPE_BASE to an earlier commit"
+}
+
+# Prints the parts that test a file most directly. A file may match several lines.
+parts_for() { # FILE
+    case $1 in
+        *.rs | *Cargo.toml | Cargo.lock) echo lints ;;&
+        *Cargo.toml | Cargo.lock | deny.toml) echo licences one_build ;;&
+        actors/*) echo seeds ;;&
+        src/backup/* | src/garage/* | src/node/* | tests/cluster/*) echo cluster ;;&
+        src/admin/console/* | tests/console/*) echo console ;;&
+        src/gateway/http/sigv4/* | tests/clients/signers/* | docs/how-to/clients.md) echo signers ;;&
+        docs/k2v-openapi.json | tests/clients/openapi/*) echo openapi ;;&
+        client/rust/* | client/cli/* | client/copy/* | tests/rust_client/* | tests/vectors/*) echo rust_client ;;&
+        client/python/* | client/javascript/* | examples/notes/* | tests/clients/python_js/* | tests/vectors/*) echo clients ;;&
+        deploy/* | tests/deploy/*) echo deployment metrics ;;&
+        src/gateway/edge/* | docs/how-to/proxy.md) echo proxies ;;&
+        docs/*) echo book ;;&
+        *.md) ! grep -qs 'tried by .ci/run' "$1" || echo first_command $(grep -qsE '^```(py|mjs)$' "$1" && echo clients) ;;
+    esac
+}
+
+# Prints the package of the workspace that a file belongs to, if any.
+package_of() { # FILE
+    local folder
+    folder=$(dirname "$1")
+    until [ -e "$folder/Cargo.toml" ]; do
+        folder=$(dirname "$folder")
+    done
+    # These have workspaces of their own, and the top package has only some of the files below it.
+    [[ $folder != @(fuzz|tests/clients/*) && ($folder != . || $1 == @(*.rs|Cargo.*|src/*|tests/golden/*)) ]] || return 0
+    sed -n '/^\[package\]/,/^name/s/^name = "\(.*\)"/\1/p' "$folder/Cargo.toml"
+}
+
+# The repository's own rules, and the quick tests of the changed packages and of all that use them.
+changed_tests() {
+    local file package packages=()
+    find_changed_files
+    cargo test --workspace --test tidy
+    mapfile -t packages < <(
+        for file in "${changed_files[@]}"; do package_of "$file"; done | sort -u | while read -r package; do
+            cargo tree --locked --workspace --invert "$package" --prefix none
+        done | sed -n 's/^\([^ ]*\) v[^ ]* (\/.*/--package=\1/p' | sort -u
+    )
+    [ ${#packages[@]} -eq 0 ] || cargo test --no-fail-fast "${packages[@]}"
+}
+
+# Runs what computes beside what waits, and names the parts of the gate that it leaves out.
+run_changed() {
+    local file part chosen computing=changed_tests waiting= left_out=
+    find_changed_files
+    chosen=$(for file in "${changed_files[@]}"; do parts_for "$file"; done | xargs)
+    for part in $(printf '%s\n' ${gate[*]:1} $gate_idle licences | grep -vxF '|'); do
+        if [[ " $chosen " != *" $part "* ]]; then
+            left_out+=" $part"
+        elif [[ " $gate_idle " == *" $part "* ]]; then
+            computing+=" $part"
+        else
+            waiting+=" $part"
+        fi
+    done
+    skip "the other parts of the gate" "the change does not touch what they test most directly:$left_out"
+    run_tier "" "tools formatting mutations_apply" "$computing | $waiting"
+}
