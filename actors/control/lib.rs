@@ -49,6 +49,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod upgrade;
+mod user;
 mod voter;
 mod work;
 
@@ -74,3 +75,4 @@ pub use snapshot::{
 };
 pub use state::ControlState;
 pub use status::{ControlStatus, Readiness};
+pub use user::{Subject, User};

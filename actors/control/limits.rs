@@ -40,6 +40,9 @@ pub(crate) const SECRET_CHARS_MIN: usize = 16;
 /// The longest secret key. Every node holds all secrets in memory. Beyond it: 400.
 pub(crate) const SECRET_CHARS_MAX: usize = 256;
 
+/// The longest subject of temporary credentials. Every `sub` of OpenID Connect fits. Beyond it: 400.
+pub(crate) const SUBJECT_BYTES_MAX: usize = 256;
+
 /// The longest chain of existing admin tokens above a new one. Each token stores its chain. Beyond
 /// it: 400.
 pub(crate) const TOKEN_CREATORS_MAX: usize = 64;

@@ -4,16 +4,17 @@
 use super::clock_corrections::RevocationDate;
 use super::names::{Alias, KeyId};
 use super::snapshot::Bucket;
+use super::user::User;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use troupe_base::ids::{BucketId, PartitionKey};
+use troupe_base::ids::BucketId;
 
-/// Ends a key's temporary credentials for exactly one prefix of one bucket.
+/// Ends a key's temporary credentials for exactly one prefix or subject of one bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Revocation {
     pub key: KeyId,
-    /// `None` for the credentials for all partitions.
-    pub prefix: Option<PartitionKey>,
+    /// Whose credentials it ends. A prefix includes those that also have a subject.
+    pub user: User,
     pub bucket: BucketId,
     /// The names that it had. Credentials with one of them stay revoked if the name goes to another
     /// bucket.
@@ -23,12 +24,7 @@ pub struct Revocation {
 }
 
 impl Revocation {
-    pub fn new(
-        key: KeyId,
-        prefix: Option<PartitionKey>,
-        bucket: &Bucket,
-        date: RevocationDate,
-    ) -> Revocation {
+    pub fn new(key: KeyId, user: User, bucket: &Bucket, date: RevocationDate) -> Revocation {
         let local = bucket
             .local_aliases
             .iter()
@@ -37,20 +33,20 @@ impl Revocation {
         let aliases = local.chain(&bucket.global_aliases).cloned().collect();
         Revocation {
             key,
-            prefix,
+            user,
             bucket: bucket.id,
             aliases,
             date,
         }
     }
 
-    /// Whether it applies to credentials of its key and prefix that call their bucket `name`, which
+    /// Whether it applies to credentials of its key and user that call their bucket `name`, which
     /// now means `bucket`.
     pub fn applies_to(&self, name: &str, bucket: Option<BucketId>) -> bool {
         Some(self.bucket) == bucket || self.aliases.iter().any(|alias| alias.as_str() == name)
     }
 
-    /// Adds it to the others of its key and prefix. They have one for each bucket, and one more
+    /// Adds it to the others of its key and user. They have one for each bucket, and one more
     /// after a correction of the clocks has left that one in the future.
     pub fn add_to(mut self, others: &mut Vec<Revocation>) {
         let can_merge = |other: &&mut Revocation| {

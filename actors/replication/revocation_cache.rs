@@ -1,23 +1,27 @@
 //! What a node knows of its users' revocations.
 
+use futures_util::future::OptionFuture;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
-use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{CUT_OFF_AFTER_MS, REVOCATION_USERS_MAX};
 use troupe_base::lock;
 use troupe_base::process::lease_now;
-use troupe_control::{KeyId, Revocation};
+use troupe_control::{KeyId, Revocation, User};
 use troupe_quorum::ReadError;
 
-/// A key, and the prefix of its temporary credentials.
-pub(crate) type User = (KeyId, Option<PartitionKey>);
+/// What this node knows of the revocations that can end some temporary credentials. It is kept up
+/// to date while a request holds a clone.
+#[derive(Clone, Debug)]
+pub struct UserRevocations {
+    pub(crate) of_prefix: CacheEntry,
+    pub(crate) of_subject: Option<CacheEntry>,
+}
 
-/// What this node knows of one user's revocations. It is kept up to date while a request holds a
-/// clone.
+/// What this node knows of the revocations that name one prefix or one subject.
 #[derive(Clone, Debug, Default)]
-pub struct UserRevocations(Arc<watch::Sender<Known>>);
+pub(crate) struct CacheEntry(Arc<watch::Sender<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -31,7 +35,7 @@ pub(crate) struct RevocationCache(Mutex<CachedUsers>);
 
 #[derive(Default)]
 pub(crate) struct CachedUsers {
-    users: BTreeMap<User, UserRevocations>,
+    users: BTreeMap<(KeyId, User), CacheEntry>,
     /// The number of users who were added since the idle ones were last dropped.
     added: usize,
     /// Whether the store may lack revocations, so that no read counts.
@@ -43,9 +47,12 @@ impl UserRevocations {
     ///
     /// # Errors
     /// [`ReadError::Unavailable`] if this node may have missed one.
-    pub fn any(&self, covers: impl FnMut(&Revocation) -> bool) -> Result<bool, ReadError> {
-        let is_revoked = self.0.borrow().revocations.iter().any(covers);
-        if is_revoked || self.is_fresh() {
+    pub fn any(&self, mut covers: impl FnMut(&Revocation) -> bool) -> Result<bool, ReadError> {
+        let entries = || std::iter::once(&self.of_prefix).chain(&self.of_subject);
+        // Asked first, because an entry that a read refreshes meanwhile was not searched yet.
+        let is_complete = entries().all(CacheEntry::is_fresh);
+        let is_revoked = entries().any(|entry| entry.any(&mut covers));
+        if is_revoked || is_complete {
             Ok(is_revoked)
         } else {
             Err(ReadError::Unavailable)
@@ -54,6 +61,24 @@ impl UserRevocations {
 
     /// Waits until this node learns of another revocation, counted from this call.
     pub fn changed(&self) -> impl Future<Output = ()> + '_ {
+        let of_prefix = self.of_prefix.changed();
+        let of_subject = OptionFuture::from(self.of_subject.as_ref().map(CacheEntry::changed));
+        async move {
+            tokio::select! {
+                biased;
+                () = of_prefix => {}
+                Some(()) = of_subject => {}
+            }
+        }
+    }
+}
+
+impl CacheEntry {
+    fn any(&self, covers: impl FnMut(&Revocation) -> bool) -> bool {
+        self.0.borrow().revocations.iter().any(covers)
+    }
+
+    fn changed(&self) -> impl Future<Output = ()> + '_ {
         let mut changes = self.0.subscribe();
         // It cannot fail, because `self` holds the sender.
         async move { _ = changes.changed().await }
@@ -83,7 +108,7 @@ impl RevocationCache {
         if let Some(known) = self
             .lock()
             .users
-            .get(&(revocation.key, revocation.prefix.clone()))
+            .get(&(revocation.key, revocation.user.clone()))
         {
             known.learn(vec![revocation], None);
         }
@@ -95,7 +120,7 @@ impl RevocationCache {
 }
 
 impl CachedUsers {
-    pub(crate) fn get(&mut self, user: &User) -> UserRevocations {
+    pub(crate) fn get(&mut self, user: &(KeyId, User)) -> CacheEntry {
         if let Some(known) = self.users.get(user) {
             return known.clone();
         }
@@ -106,10 +131,29 @@ impl CachedUsers {
         self.users.entry(user.clone()).or_default().clone()
     }
 
-    pub(crate) fn drop_idle(&mut self) -> &BTreeMap<User, UserRevocations> {
+    pub(crate) fn drop_idle(&mut self) -> &BTreeMap<(KeyId, User), CacheEntry> {
         self.users
             .retain(|_, known| Arc::strong_count(&known.0) > 1);
         self.added = 0;
         &self.users
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow: run `.ci/run`"]
+    fn a_million_subjects_neither_fill_the_cache_nor_displace_one_with_a_request() {
+        let key = KeyId::from_random([7; 12]);
+        let subject = |number: u32| (key, User::Subject(number.to_string().parse().unwrap()));
+        let mut cache = CachedUsers::default();
+        let in_use = cache.get(&subject(0));
+        for number in 1..1_000_000 {
+            cache.get(&subject(number));
+            assert!(cache.users.len() <= REVOCATION_USERS_MAX + 1);
+        }
+        assert!(Arc::ptr_eq(&in_use.0, &cache.get(&subject(0)).0));
     }
 }

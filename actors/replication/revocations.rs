@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! bucket   hash of the key's id[16] ‖ "revocation store"
-//! item     the prefix and "r", or "/" and "all" for all partitions  →  postcard: [Revocation]
+//! item     the prefix and "r", the subject and "s", or "/" and "all" for all partitions
+//! value    postcard: [Revocation]
 //! ```
 //!
 //! Promise: no node admits revoked credentials `CUT_OFF_AFTER_MS` after the revocation was
@@ -11,7 +12,8 @@
 
 use crate::quota::{CallerQuotas, QuotaScope, WriteDemand};
 use crate::replicas::Replicas;
-use crate::revocation_cache::{User, UserRevocations};
+use crate::revocation_cache::{CacheEntry, UserRevocations};
+use futures_util::future::{OptionFuture, join};
 use futures_util::{StreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
 use troupe_base::limits::{ITEM_BYTES_MAX_DEFAULT, REVOCATION_READS_MAX, REVOCATION_REFRESH_MS};
 use troupe_base::process::lease_now;
 use troupe_causality::{Context, Item, Value};
-use troupe_control::{KeyId, Revocation};
+use troupe_control::{KeyId, Revocation, Subject, User};
 use troupe_quorum::message::{Message, decode, encode};
 use troupe_shard::{ItemWrite, WriteError};
 use troupe_transport::Subsystem;
@@ -36,7 +38,7 @@ impl Replicas {
         bytes_max: Option<u64>,
     ) -> Result<(), WriteError> {
         // The new value replaces the user's stored revocations, so it has to include them.
-        let user = (revocation.key, revocation.prefix.clone());
+        let user = (revocation.key, revocation.user.clone());
         let (earlier, context) = self
             .read_revocations(&user)
             .await
@@ -90,16 +92,21 @@ impl Replicas {
         Ok(())
     }
 
-    /// The revocations of a key's credentials for a prefix. They are read, unless this node has
-    /// done so lately.
-    pub async fn revocations(&self, key: KeyId, prefix: Option<PartitionKey>) -> UserRevocations {
-        let user = (key, prefix);
-        let known = self.revocation_cache().lock().get(&user);
-        if !known.is_fresh() {
-            // Boxed, so that other requests do not carry its state.
-            Box::pin(self.refresh(&user, &known)).await;
+    /// The revocations that can end a key's credentials for `prefix`, or for all partitions, with
+    /// this `subject`. They are read, unless this node has done so lately.
+    pub async fn revocations(
+        &self,
+        key: KeyId,
+        prefix: Option<PartitionKey>,
+        subject: Option<Subject>,
+    ) -> UserRevocations {
+        let of_prefix = self.cache_entry((key, User::of_prefix(prefix)));
+        let of_subject = subject.map(|subject| self.cache_entry((key, User::Subject(subject))));
+        let (of_prefix, of_subject) = join(of_prefix, OptionFuture::from(of_subject)).await;
+        UserRevocations {
+            of_prefix,
+            of_subject,
         }
-        known
     }
 
     /// Forgets the users who have no request under way, and reads the revocations of the others.
@@ -125,7 +132,16 @@ impl Replicas {
         }
     }
 
-    async fn refresh(&self, user: &User, known: &UserRevocations) {
+    async fn cache_entry(&self, user: (KeyId, User)) -> CacheEntry {
+        let known = self.revocation_cache().lock().get(&user);
+        if !known.is_fresh() {
+            // Boxed, so that other requests do not carry its state.
+            Box::pin(self.refresh(&user, &known)).await;
+        }
+        known
+    }
+
+    async fn refresh(&self, user: &(KeyId, User), known: &CacheEntry) {
         if self.revocation_cache().lock().is_distrusted {
             return;
         }
@@ -135,7 +151,7 @@ impl Replicas {
         }
     }
 
-    async fn read_revocations(&self, user: &User) -> Option<(Vec<Revocation>, Context)> {
+    async fn read_revocations(&self, user: &(KeyId, User)) -> Option<(Vec<Revocation>, Context)> {
         let (partition, sort_key) = item_of(user)?;
         let key = ItemKey {
             partition: partition.hash,
@@ -154,13 +170,15 @@ impl Replicas {
     }
 }
 
-/// The item that holds the revocations of a key and a prefix.
-pub fn item_of((key, prefix): &User) -> Option<(Partition, SortKey)> {
+/// The item that holds the revocations of a key and a user.
+pub fn item_of((key, user): &(KeyId, User)) -> Option<(Partition, SortKey)> {
     let hash = Partition::new(BucketId([0; 32]), PartitionKey::new(key.as_str()).ok()?).hash;
     let bucket = BucketId([hash.0, *b"revocation store"].concat().try_into().ok()?);
-    let (name, sort_key) = prefix
-        .as_ref()
-        .map_or(("/", "all"), |prefix| (prefix.as_str(), "r"));
+    let (name, sort_key) = match user {
+        User::AllPartitions => ("/", "all"),
+        User::Prefix(prefix) => (prefix.as_str(), "r"),
+        User::Subject(subject) => (subject.as_str(), "s"),
+    };
     Some((
         Partition::new(bucket, PartitionKey::new(name).ok()?),
         SortKey::new(sort_key).ok()?,

@@ -332,15 +332,26 @@ export class Bucket {
    * Derives temporary credentials for some partitions or all, for `expiresIn` seconds, at most a
    * year. No request is made. They may only read unless `write` is set, and never allow more than
    * the access key does at the time of their use.
+   *
+   * `subject` names who gets them, in 1 to 256 bytes without control characters. It grants nothing.
+   * All credentials of a subject share its rates, and `revoke` can end them together. `storedBytes`
+   * still counts the prefix.
    */
   delegate(
-    policy: Scope & Limits & { expiresIn: number; read?: boolean; write?: boolean },
+    policy: Scope & Limits & {
+      expiresIn: number
+      subject?: string
+      read?: boolean
+      write?: boolean
+    },
   ): Promise<Credentials>
   /**
-   * Ends the temporary credentials that this key has issued so far for exactly this prefix. Later
-   * ones work.
+   * Ends the temporary credentials that this key has issued so far for exactly this prefix, with or
+   * without a subject. Later ones work.
    */
   revoke(prefix: string, options?: CallOptions): Promise<void>
+  /** The same for all credentials of this subject in the bucket, whatever their prefix. */
+  revoke(options: CallOptions & { subject: string }): Promise<void>
 }
 
 /**

@@ -138,7 +138,8 @@ impl AdminError {
                 NameError::KeyId
                 | NameError::SecretKey
                 | NameError::AdminTokenId
-                | NameError::FreeText,
+                | NameError::FreeText
+                | NameError::Subject,
             )
             | AdminError::Backup(_)
             | AdminError::NoConsole

@@ -11,7 +11,7 @@ use super::model::{
 };
 use std::time::Duration;
 use troupe_base::clock::wall_now;
-use troupe_control::Bucket;
+use troupe_control::{Bucket, User};
 use troupe_gateway::metrics::top::{Operations, Sample, TooManySamples, partition_digest};
 use troupe_gateway::metrics::{BOUNDS_US, MinuteCounts, NotedRequest};
 use troupe_gateway::metrics::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
@@ -59,7 +59,13 @@ pub(super) fn recent_requests(admin: &Admin) -> RecentRequestsResp {
             .key
             .and_then(|id| control.key_by_id(id))
             .map(|key| key.name.to_string()),
-        prefix: noted.prefix,
+        prefix: noted.user.as_ref().and_then(User::prefix).map(String::from),
+        subject: noted
+            .user
+            .as_ref()
+            .and_then(User::subject)
+            .map(String::from),
+        user_bucket_id: noted.user_bucket.map(|id| id.to_string()),
         request_id: noted.id.map(|id| id.to_string()),
         milliseconds: noted
             .took
@@ -125,10 +131,11 @@ pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooMan
     });
     let users = users
         .busiest()
-        .map(|((key, bucket, prefix), counted)| TopUser {
+        .map(|((key, bucket, user), counted)| TopUser {
             access_key_id: key.to_string(),
             bucket: bucket_name(bucket),
-            prefix,
+            prefix: user.prefix().map(String::from),
+            subject: user.subject().map(String::from),
             reads: counted.reads,
             writes: counted.writes,
             refused: counted.refused,

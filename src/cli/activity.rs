@@ -2,6 +2,7 @@
 //! nodes.
 
 use super::client::Client;
+use super::delegation::user_cell;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Report, or_dash, table};
@@ -74,15 +75,14 @@ fn requests(
             request.call.clone(),
             or_dash(request.bucket.as_ref()),
             or_dash(request.access_key_id.as_ref()),
-            or_dash(request.prefix.as_ref().map(|prefix| format!("{prefix:?}"))),
+            user_cell(request.prefix.as_deref(), request.subject.as_deref()),
             or_dash(request.request_id.as_ref()),
             format!("{took}{}: {detail}", request.reason),
         ]
     };
     table(
         &[
-            "Last", "Node", "Count", "Status", "Call", "Bucket", "Key", "Prefix", "Request",
-            "Reason",
+            "Last", "Node", "Count", "Status", "Call", "Bucket", "Key", "User", "Request", "Reason",
         ],
         requests.into_iter().map(row),
     )

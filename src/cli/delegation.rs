@@ -13,12 +13,13 @@ use jiff::Timestamp;
 use serde_json::json;
 use troupe_admin::model::{GetKeyInfoResponse, KeyInfoBucketResponse, RevokeCredentialsRequest};
 use troupe_base::clock::wall_now;
+use troupe_control::Subject;
 use troupe_gateway::http::delegation::Policy;
 use troupe_gateway::http::sigv4::session_secret;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("scope").required(true))]
-pub(super) struct ScopeArgs {
+struct ScopeArgs {
     /// The parent key: an id, a name, or the beginning of an id
     key: String,
     /// The bucket; not needed if the key has permissions on only one
@@ -37,6 +38,10 @@ pub(super) struct ScopeArgs {
 pub(super) struct DelegateArgs {
     #[command(flatten)]
     scope: ScopeArgs,
+    /// Who gets the credentials. Rates, the log and `troupe top` then count this name as the user,
+    /// and not the prefix. It grants nothing
+    #[arg(long)]
+    subject: Option<Subject>,
     /// The time until the credentials expire, such as 1h or 15m
     #[arg(long, value_name = "TIME", value_parser = time_from_now)]
     expires_in: Timestamp,
@@ -48,6 +53,15 @@ pub(super) struct DelegateArgs {
     write: bool,
     #[command(flatten)]
     limits: LimitArgs,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RevokeArgs {
+    #[command(flatten)]
+    scope: ScopeArgs,
+    /// Instead of --prefix: the credentials with this subject, whatever their prefix
+    #[arg(long, group = "scope")]
+    subject: Option<Subject>,
 }
 
 /// The text form sets the variables that clients read. The short form is `id:secret:token`.
@@ -105,13 +119,14 @@ pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Repo
     Ok(Report::new(&answer, text).short(format!("{id}:{secret}:{token}")))
 }
 
-pub(super) async fn revoke(client: &Client, args: ScopeArgs) -> Result<Report, CliError> {
+pub(super) async fn revoke(client: &Client, args: RevokeArgs) -> Result<Report, CliError> {
     let ScopeArgs {
         key,
         bucket,
         prefix,
         all_partitions,
-    } = args;
+    } = args.scope;
+    let subject = args.subject.map(|subject| subject.as_str().to_owned());
     let GetKeyInfoResponse {
         access_key_id,
         buckets,
@@ -128,11 +143,12 @@ pub(super) async fn revoke(client: &Client, args: ScopeArgs) -> Result<Report, C
         }
     };
 
-    let text = revoked_text(&access_key_id, prefix.as_deref());
+    let text = revoked_text(&access_key_id, prefix.as_deref(), subject.as_deref());
     let request = RevokeCredentialsRequest {
         access_key_id,
         bucket_id,
         prefix,
+        subject,
         all_partitions,
     };
     client
@@ -141,9 +157,24 @@ pub(super) async fn revoke(client: &Client, args: ScopeArgs) -> Result<Report, C
     Ok(Report::done(text))
 }
 
-/// The cluster does not know which credentials exist, so it cannot refuse a mistyped prefix.
-fn revoked_text(key: &str, prefix: Option<&str>) -> String {
+/// The user of temporary credentials in a table, or a dash. Its name is quoted, so that it cannot
+/// forge a column or reach the terminal.
+pub(super) fn user_cell(prefix: Option<&str>, subject: Option<&str>) -> String {
+    match (subject, prefix) {
+        (Some(subject), _) => format!("subject {subject:?}"),
+        (None, Some(prefix)) => format!("{prefix:?}"),
+        (None, None) => "-".to_owned(),
+    }
+}
+
+/// The cluster does not know which credentials exist, so it cannot refuse a mistyped name.
+fn revoked_text(key: &str, prefix: Option<&str>, subject: Option<&str>) -> String {
     const NEW_ONES: &str = "New ones will work: at once, unless a clock was just set back.";
+    if let Some(subject) = subject {
+        return format!(
+            "The temporary credentials of the subject {subject:?} are revoked.\n{NEW_ONES}"
+        );
+    }
     let Some(prefix) = prefix else {
         return format!(
             "Only the temporary credentials without a prefix are revoked.\n{NEW_ONES}\n\
@@ -184,6 +215,7 @@ fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy,
         bucket: bucket.id.clone(),
         prefix,
         all_partitions,
+        subject: args.subject.clone(),
         read,
         write,
         issued: Some(wall_now().0),

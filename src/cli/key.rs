@@ -1,6 +1,6 @@
 use super::bucket::{or_none, permission_text};
 use super::client::Client;
-use super::delegation::{DelegateArgs, ScopeArgs, delegate, revoke};
+use super::delegation::{DelegateArgs, RevokeArgs, delegate, revoke};
 use super::dev::quoted;
 use super::error::CliError;
 use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text};
@@ -60,12 +60,12 @@ pub(super) enum KeyCommand {
     Deny(AllowArgs),
     /// Derive temporary credentials for a bucket, or a part of it, from an access key
     Delegate(DelegateArgs),
-    /// Revoke the temporary credentials that were derived so far for exactly one prefix
+    /// Revoke the temporary credentials that were derived so far for exactly one prefix or subject
     ///
     /// --all-partitions revokes only credentials without a prefix: users with a prefix keep their
     /// access. To lock out everybody, disable the key with `troupe key set KEY --expires-in 1s`,
     /// and give the backend a new one.
-    Revoke(ScopeArgs),
+    Revoke(RevokeArgs),
     /// Delete an access key permanently; `key set KEY --expires-in 1s` disables one reversibly
     Delete {
         /// An id, a name, or the beginning of an id

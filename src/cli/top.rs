@@ -1,6 +1,7 @@
 //! `troupe top`: the samples of all nodes, added up.
 
 use super::client::Client;
+use super::delegation::user_cell;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Report, or_dash, table};
@@ -60,20 +61,13 @@ fn users(args: &TopArgs, users: &[TopUser]) -> String {
             [
                 user.access_key_id.clone(),
                 user.bucket.clone(),
-                format!("{:?}", user.prefix),
+                user_cell(user.prefix.as_deref(), user.subject.as_deref()),
             ],
         ]
         .concat()
     });
 
-    let titles = [
-        "Reads/s",
-        "Writes/s",
-        "Refused/s",
-        "Key",
-        "Bucket",
-        "Prefix",
-    ];
+    let titles = ["Reads/s", "Writes/s", "Refused/s", "Key", "Bucket", "User"];
     format!(
         "==== USERS OF TEMPORARY CREDENTIALS ====\n{}\n\n",
         table(&titles, rows)

@@ -78,6 +78,7 @@ mod snapshots;
 mod spread;
 mod starts;
 mod stop;
+mod subjects;
 mod surroundings;
 mod take;
 mod temporary_credentials;

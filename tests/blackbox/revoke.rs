@@ -1,8 +1,8 @@
-//! Revoke: the end of one prefix's temporary credentials.
+//! Revoke: the end of one prefix's or one subject's temporary credentials.
 
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 use troupe_harness::admin::{READ, wait_for_pollers};
 use troupe_harness::{Client, Node, Signing, check_error, now_ms, wait_for_status, wait_for_text};
@@ -18,28 +18,50 @@ fn presigning(client: &Client) -> Signing {
 }
 
 #[test]
-fn a_revocation_ends_the_calls_urls_polls_and_watches_of_one_prefix() {
+fn a_revocation_ends_the_calls_urls_polls_and_watches_of_one_prefix_or_subject() {
     let node = Node::dev();
-    let tenants = Tenants::new(&node);
+    let of_prefix = json!({ "prefix": ANN });
+    let of_member = json!({ "prefix": ANN, "subject": "ann" });
+    check_revocation(&node, &of_prefix, &of_prefix);
+    check_revocation(&node, &of_prefix, &of_member);
+    check_revocation(&node, &json!({ "subject": "ann" }), &of_member);
+    for named in [r#""prefix":"u/ann/""#, r#""subject":"ann""#] {
+        wait_for_text(named, || node.log());
+    }
+    wait_for_text("action=RevokeCredentials result=ok", || node.log());
+}
+
+/// Checks that `revocation` ends the credentials with this `policy`, in a new bucket.
+fn check_revocation(node: &Node, revocation: &Value, policy: &Value) {
+    let tenants = Tenants::new(node);
     let master = &tenants.master;
-    let user =
-        |parent, prefix: &str| delegate(parent, &json!({ "prefix": prefix, "issued": now_ms() }));
+    let user = |parent, policy: &Value| {
+        let mut policy = policy.clone();
+        policy["issued"] = now_ms().into();
+        delegate(parent, &policy)
+    };
     let other_key = tenants.restricted(&[READ], "u/");
-    let ann = user(master, ANN);
-    let spared = [user(master, "u/"), user(master, OWN), user(&other_key, ANN)];
+    let ann = user(master, policy);
+    let spared = [
+        user(master, &json!({ "prefix": "u/" })),
+        user(master, &json!({ "prefix": OWN, "subject": "bob" })),
+        user(&other_key, policy),
+    ];
     let url = ann
         .credentials
         .sign_as(ann.request("GET", None, &[]), &presigning(&ann));
     let polls = tenants.polls(&ann, OWN);
-    wait_for_pollers(&node, 2);
+    wait_for_pollers(node, 2);
     let mut subscriber = ann.watch(&[]);
     subscriber.until("ready");
 
-    master.revoke(&json!({ "prefix": ANN })).expect(204);
-    for client in spared.iter().chain([&user(master, ANN)]) {
+    master.revoke(revocation).expect(204);
+    for client in spared.iter().chain([&user(master, policy)]) {
         client.get(OWN, "sk").expect(200);
     }
-    let undated = delegate(master, &json!({ "prefix": ANN, "bucket": tenants.id }));
+    let mut by_id = policy.clone();
+    by_id["bucket"] = json!(tenants.id);
+    let undated = delegate(master, &by_id);
     let answers = [
         ann.put(OWN, "sk", None, "x"),
         ann.exchange(&url),
@@ -52,28 +74,30 @@ fn a_revocation_ends_the_calls_urls_polls_and_watches_of_one_prefix() {
         check_error(&answer, 403, "RevokedToken");
     }
     subscriber.until("error RevokedToken");
-    wait_for_text("action=RevokeCredentials result=ok", || node.log());
+    wait_for_pollers(node, 0);
 }
 
 #[test]
 fn only_the_key_revokes_and_a_backend_whose_clock_is_ahead_spares_nobody() {
     let node = Node::dev();
-    let reader = Tenants::new(&node).restricted(&[READ], "u/");
-    let ann = |issued: u64| delegate(&reader, &json!({ "prefix": ANN, "issued": issued }));
-    let ahead = now_ms() + 600_000;
-    let body = json!({ "prefix": ANN, "now": ahead });
-    check_error(
-        &delegate(&reader, &json!({})).revoke(&body),
-        403,
-        "AccessDenied",
-    );
-    ann(ahead).get(OWN, "sk").expect(200);
+    for (field, name) in [("prefix", ANN), ("subject", "ann")] {
+        let reader = Tenants::new(&node).restricted(&[READ], "u/");
+        let ann = |issued: u64| delegate(&reader, &json!({ field: name, "issued": issued }));
+        let ahead = now_ms() + 600_000;
+        let body = json!({ field: name, "now": ahead });
+        check_error(
+            &delegate(&reader, &json!({})).revoke(&body),
+            403,
+            "AccessDenied",
+        );
+        ann(ahead).get(OWN, "sk").expect(200);
 
-    reader.revoke(&body).expect(204);
-    reader.revoke(&json!({ "prefix": ANN })).expect(204);
-    check_error(&ann(ahead).get(OWN, "sk"), 403, "RevokedToken");
-    ann(ahead + 1).get(OWN, "sk").expect(200);
-    check_error(&ann(now_ms() * 1000).get(OWN, "sk"), 403, "ExpiredToken");
+        reader.revoke(&body).expect(204);
+        reader.revoke(&json!({ field: name })).expect(204);
+        check_error(&ann(ahead).get(OWN, "sk"), 403, "RevokedToken");
+        ann(ahead + 1).get(OWN, "sk").expect(200);
+        check_error(&ann(now_ms() * 1000).get(OWN, "sk"), 403, "ExpiredToken");
+    }
 }
 
 #[test]
@@ -84,12 +108,18 @@ fn a_flood_of_sign_outs_blocks_no_revocation_lifts_none_and_signs_nobody_else_ou
     let user = |node: &Node, name: &str, issued: u64| {
         delegate(
             &node.client(),
-            &json!({ "prefix": format!("u/{name}/"), "issued": issued }),
+            &json!({ "prefix": format!("u/{name}/"), "subject": name, "issued": issued }),
         )
     };
     let read = |user: Client, name: &str| user.get(&format!("u/{name}/x"), "sk").settled();
-    let sign_out =
-        |client: &Client, name: &str| client.revoke(&json!({ "prefix": format!("u/{name}/") }));
+    // The length of a name mixes the two kinds: "late" is a prefix, and "early" a subject.
+    let sign_out = |client: &Client, name: &str| {
+        if name.len().is_multiple_of(2) {
+            client.revoke(&json!({ "prefix": format!("u/{name}/") }))
+        } else {
+            client.revoke(&json!({ "subject": name }))
+        }
+    };
     let issued = now_ms();
     sign_out(&node.client(), "early").expect(204);
     let renewed = now_ms();

@@ -458,7 +458,7 @@ fn a_snapshot_that_starts_with_an_old_clock_revives_no_revoked_user() {
     clocked
         .cluster
         .client(0)
-        .revoke(&json!({ "prefix": "u/ann/", "now": issued }))
+        .revoke(&json!({ "subject": "ann", "now": issued }))
         .expect(204);
     clocked.cluster.stop(0);
     let home = clocked.cluster.home(0).path().to_owned();
@@ -539,17 +539,20 @@ fn a_clock_that_is_set_back_by_minutes_refuses_nothing_and_spoils_no_sign_out() 
     clocked.cluster.wait_until_served(0);
     put(&clocked.cluster.client(0), "live", "ttl", TTL_S);
     let issued = now_ms() + 3 * 60_000;
-    let check = |cluster: &Cluster, prefix: &str| {
+    let check = |cluster: &Cluster, name: &str| {
         let client = cluster.client(0);
         put(&client, "new", "ttl", TTL_S);
         assert!(Item::of_answer(&get(&client, "live")).holds(&[Some("v")]));
 
-        let user = client.delegated(&json!({
-            "expires": now_s() + 3600, "issued": issued, "bucket": BUCKET, "prefix": prefix, "read": true,
-        }));
-        user.get(prefix, "sk").expect(404);
-        client.revoke(&json!({ "prefix": prefix })).expect(204);
-        user.get(prefix, "sk").expect(403);
+        for field in ["prefix", "subject"] {
+            let name = format!("{field}/{name}");
+            let user = client.delegated(&json!({
+                "expires": now_s() + 3600, "issued": issued, "bucket": BUCKET, "prefix": name, "subject": name, "read": true,
+            }));
+            user.get(&name, "sk").expect(404);
+            client.revoke(&json!({ field: name })).expect(204);
+            user.get(&name, "sk").expect(403);
+        }
         read_as_user(cluster, 0, now_ms()).expect(404);
     };
 
@@ -568,7 +571,7 @@ fn a_move_and_a_sign_out_during_a_boot_a_year_ahead_lock_nobody_out() {
     for was_trusted in [false, true] {
         let mut clocked = Clocked::start(1);
         let key = clocked.cluster.credentials.key_id.clone();
-        let sign_out = ["key", "revoke", &key, "--prefix", "u/ann/"];
+        let names = [["--prefix", "u/ann/"], ["--subject", "ann"]];
         let record = clocked
             .cluster
             .node(0)
@@ -588,7 +591,10 @@ fn a_move_and_a_sign_out_during_a_boot_a_year_ahead_lock_nobody_out() {
                 .ok_or(String::new())
         });
         clocked.cluster.command(0, &["healthcheck", "--wait", "1m"]);
-        clocked.cluster.command(0, &sign_out);
+        for [option, name] in names {
+            let sign_out = ["key", "revoke", &key, option, name];
+            clocked.cluster.command(0, &sign_out);
+        }
         if was_trusted {
             clocked.trust(0);
         }
@@ -607,10 +613,12 @@ fn a_move_and_a_sign_out_during_a_boot_a_year_ahead_lock_nobody_out() {
         read_as_user(cluster, 0, old).expect(403);
 
         // The sign-out from the future does not hide a later one.
-        let renewed = now_ms();
-        cluster.command(0, &sign_out);
-        read_as_user(cluster, 0, renewed).expect(403);
-        read_as_user(cluster, 0, now_ms() + 1).expect(404);
+        for [option, name] in names {
+            let renewed = now_ms();
+            cluster.command(0, &["key", "revoke", &key, option, name]);
+            read_as_user(cluster, 0, renewed).expect(403);
+            read_as_user(cluster, 0, now_ms() + 1).expect(404);
+        }
     }
 }
 

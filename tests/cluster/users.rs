@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use troupe_harness::{BUCKET, Cluster, Response, check_error, now_s, wait_for_status};
 
-/// Reads an absent item with the temporary credentials of `u/ann/` that were `issued` at this Unix
-/// millisecond.
+/// Reads an absent item with the temporary credentials of the subject `ann` for `u/ann/` that were
+/// `issued` at this Unix millisecond.
 pub(crate) fn read_as_user(cluster: &Cluster, at: usize, issued: u64) -> Response {
     let policy = json!({
-        "expires": now_s() + 3600, "issued": issued, "bucket": BUCKET, "prefix": "u/ann/", "read": true,
+        "expires": now_s() + 3600, "issued": issued, "bucket": BUCKET, "prefix": "u/ann/", "subject": "ann", "read": true,
     });
     cluster
         .client(at)
@@ -37,26 +37,30 @@ fn limits_and_revocations_reach_a_node_that_was_down_and_each_node_counts_by_its
         .client(1)
         .revoke(&json!({ "prefix": "u/bob/" }))
         .expect(204);
+    cluster.command(0, &["key", "revoke", &key, "--subject", "cy"]);
+    let dee = json!({ "subject": "dee" });
+    cluster.client(1).revoke(&dee).expect(204);
     cluster.start_node(2);
 
     for at in 0..3 {
-        let put = |prefix: &str| {
-            let policy = json!({ "expires": now_s() + 3600, "bucket": BUCKET, "prefix": prefix, "write": true });
+        let put = |name: &str| {
+            let prefix = format!("u/{name}/");
+            let policy = json!({ "expires": now_s() + 3600, "bucket": BUCKET, "prefix": prefix, "subject": name, "write": true });
             cluster
                 .client(at)
                 .delegated(&policy)
-                .put(prefix, "sk", None, [0; 10_000])
+                .put(&prefix, "sk", None, [0; 10_000])
                 .settled()
         };
-        for prefix in ["u/ann/", "u/bob/"] {
+        for name in ["ann", "bob", "cy", "dee"] {
             check_error(
-                &wait_for_status("the node knows the revocation", 403, || put(prefix)),
+                &wait_for_status("the node knows the revocation", 403, || put(name)),
                 403,
                 "RevokedToken",
             );
         }
-        assert_ne!(put("u/eve/").status, 429);
-        check_error(&put("u/eve/"), 429, "SlowDown");
+        assert_ne!(put("eve").status, 429);
+        check_error(&put("eve"), 429, "SlowDown");
     }
     let line =
         format!("key delegate {key} --expires-in 1h --prefix u/ann/ --stored-bytes 1KiB -o json");

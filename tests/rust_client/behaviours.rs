@@ -84,6 +84,7 @@ async fn the_library_has_the_behaviours_of_every_client() {
         stuck_dead_letter_holds_up_no_job(&bucket, &endpoints[0]);
         delegated_limits_apply(&bucket, &endpoints[0]);
         revoked_credentials_are_denied(&bucket, &endpoints[0]);
+        subject_is_revoked_alone(&bucket, &endpoints[0]);
         faults_have_the_listed_outcomes(&cluster);
         foreign_answer_is_an_outage(&cluster);
         slow_transfer_does_not_time_out(&cluster);
@@ -1200,6 +1201,41 @@ async fn revoked_credentials_are_denied(partition: &Partition, bucket: &Bucket, 
         .get("s")
         .await
         .unwrap();
+}
+
+async fn subject_is_revoked_alone(partition: &Partition, bucket: &Bucket, endpoint: &str) {
+    let key = partition.key();
+    let rights = |subject: &str, prefix: &str| {
+        Delegation::read(Scope::Prefix(prefix.into()), HOUR).subject(subject)
+    };
+    let member =
+        |subject: &str, prefix: &str| delegated(bucket, &rights(subject, prefix), endpoint);
+    let bob = format!("{key} \"bö\"");
+    let other = format!("{key}/other");
+    let ann = member(&format!("{key} ann"), key);
+    let elsewhere = member(&bob, &other);
+    let here = member(&bob, key);
+    let mut events = here.watch_partitions([key]);
+    events.try_next().await.unwrap();
+
+    bucket.revoke_subject(&bob).await.unwrap();
+    for events in [events, elsewhere.watch_partitions([other.as_str()])] {
+        let ended = events.try_collect::<Vec<_>>().await.unwrap_err();
+        assert_eq!(ended.remote().unwrap().code, "RevokedToken");
+    }
+    for spared in [ann, member(&"é".repeat(128), key)] {
+        spared.partition(key).get("s").await.unwrap();
+    }
+    for slip in ["", "bob\n", &"é".repeat(129)] {
+        assert_eq!(
+            class(bucket.delegate(&rights(slip, key))),
+            ErrorClass::InvalidRequest
+        );
+        assert_eq!(
+            class(bucket.revoke_subject(slip).await),
+            ErrorClass::InvalidRequest
+        );
+    }
 }
 
 async fn slow_down_is_awaited_at_the_same_node(partition: &Partition, cluster: &Cluster) {

@@ -10,8 +10,8 @@ pub use queue::{FairPermit, FairQueue, FairSemaphore};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// An access key's own credentials, or all of its temporary credentials for one prefix. It is the
-/// same on every node.
+/// An access key's own credentials, or all of its temporary credentials for one subject or prefix.
+/// It is the same on every node.
 ///
 /// It divides what a node has among its callers, and never decides a permission.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -26,14 +26,25 @@ impl Account {
         Account { key, user: None }
     }
 
-    /// The account of the same key's temporary credentials for `prefix` in the bucket with this id.
-    /// The prefix is empty for all partitions.
+    /// The account of the same key's temporary credentials for `prefix` in the bucket with this id,
+    /// if they have no subject. The prefix is empty for all partitions.
     #[must_use]
     pub fn user(self, bucket: impl AsRef<[u8]>, prefix: &str) -> Account {
+        self.named(bucket.as_ref(), 0, prefix)
+    }
+
+    /// The account of the same key's temporary credentials with this `subject` in the bucket with
+    /// this id. It differs from that of a prefix of the same spelling.
+    #[must_use]
+    pub fn subject(self, bucket: impl AsRef<[u8]>, subject: &str) -> Account {
+        self.named(bucket.as_ref(), 1, subject)
+    }
+
+    fn named(self, bucket: &[u8], kind: u8, name: &str) -> Account {
         let digest = Sha256::new()
             .chain_update(bucket)
-            .chain_update([0])
-            .chain_update(prefix)
+            .chain_update([kind])
+            .chain_update(name)
             .finalize();
         Account {
             user: Some(std::array::from_fn(|at| digest[at])),

@@ -100,7 +100,8 @@ pub const FREE_SPACE_DIVISOR: u64 = 8;
 pub const QUOTA_TOMBSTONE_BYTES: u64 = 256;
 
 /// The bytes that the revocations of an access key may take, or its own limit of stored bytes if it
-/// has one. That is about four million prefixes. Beyond it: 403, except for an operator.
+/// has one. That is about four million prefixes and subjects. Beyond it: 403, except for an
+/// operator.
 pub const REVOCATION_BYTES_DEFAULT: u64 = 1 << 30;
 
 /// The least that they may take, however small that limit is.

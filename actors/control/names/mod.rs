@@ -4,7 +4,9 @@ mod key_id;
 
 pub use key_id::KeyId;
 
-use super::limits::{KEY_ID_CHARS_MAX, KEY_ID_CHARS_MIN, SECRET_CHARS_MAX, SECRET_CHARS_MIN};
+use super::limits::{
+    KEY_ID_CHARS_MAX, KEY_ID_CHARS_MIN, SECRET_CHARS_MAX, SECRET_CHARS_MIN, SUBJECT_BYTES_MAX,
+};
 use core::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -33,6 +35,9 @@ pub enum NameError {
     /// Free text out of bounds.
     #[error("a name has 1 to {CONTROL_TEXT_BYTES_MAX} bytes and no control characters")]
     FreeText,
+    /// Not the subject of temporary credentials.
+    #[error("a subject has 1 to {SUBJECT_BYTES_MAX} bytes and no control characters")]
+    Subject,
 }
 
 /// A bucket's name, by S3's rules, so that a bucket of Garage keeps its name here.

@@ -27,7 +27,7 @@ fn a_revocation_covers_its_bucket_and_the_heir_to_its_name_also_after_a_later_on
     let heir = BucketId([0x23; 32]);
     let of = |bucket, name, up_to_ms| Revocation {
         key: KEY,
-        prefix: None,
+        user: crate::User::AllPartitions,
         bucket,
         aliases: [alias(name)].into(),
         date: ClockCorrections::default().date(up_to_ms),

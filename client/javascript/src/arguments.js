@@ -1,12 +1,13 @@
 // Checks what callers pass, so that a mistake is an error and never a wider action.
 
-import { wellFormed } from './encoding.js'
+import { utf8Length, wellFormed } from './encoding.js'
 import { InvalidRequest } from './errors.js'
 import {
   DEADLINE_SECONDS,
   DELAY_DAYS_MAX,
   EXPIRES_AT_MIN,
   EXPIRES_IN_MAX,
+  SUBJECT_BYTES_MAX,
   TIMEOUT_SECONDS_MAX,
 } from './limits.js'
 import { unixSeconds } from './time.js'
@@ -160,6 +161,12 @@ const OPTIONS = {
   sortKey: NAME,
   start: { ...STRING, narrows: true },
   storedBytes: { ...COUNT, narrows: true },
+  subject: {
+    what: `a string of 1 to ${SUBJECT_BYTES_MAX} bytes without control characters`,
+    test: (value) =>
+      isName(value) && !/[\p{Cc}\p{Cs}]/u.test(value) && utf8Length(value) <= SUBJECT_BYTES_MAX,
+    narrows: true,
+  },
   timeoutSeconds: {
     what: 'a positive number of seconds, at most a day',
     test: (value) => isPositive(value) && value <= TIMEOUT_SECONDS_MAX,

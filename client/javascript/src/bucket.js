@@ -10,6 +10,7 @@ import {
   describe,
   isName,
   isPair,
+  isPlainObject,
   lifetime,
   LIMITS,
   LISTING,
@@ -165,12 +166,13 @@ export class Bucket {
       'expiresIn',
       'prefix',
       'allPartitions',
+      'subject',
       'read',
       'write',
       ...LIMITS,
     ])
     checkScope('delegate', options, ['prefix'], 'allPartitions')
-    const { expiresIn, prefix, allPartitions, read = true, write = false } = options
+    const { expiresIn, prefix, allPartitions, subject, read = true, write = false } = options
     const { accessKeyId, secretAccessKey, sessionToken: parentToken } = await this.#caller
       .credentials()
     if (parentToken) {
@@ -181,7 +183,7 @@ export class Bucket {
     const expires = Math.floor(issued / 1000) + Math.ceil(lifetime(expiresIn, 'delegation'))
     const scope = { bucket: this.name, prefix, allPartitions: allPartitions || undefined }
     const limits = Object.fromEntries(LIMITS.map((name) => [name, options[name]]))
-    const policy = jsonBytes({ expires, ...scope, read, write, issued, ...limits })
+    const policy = jsonBytes({ expires, ...scope, subject, read, write, issued, ...limits })
 
     const sessionToken = toBase64(policy).replaceAll('+', '-').replaceAll('/', '_').replaceAll(
       '=',
@@ -192,13 +194,19 @@ export class Bucket {
     return { accessKeyId, secretAccessKey: hex(secret), sessionToken }
   }
 
-  async revoke(prefix, options) {
-    checkCount('revoke', arguments, 2)
-    const { signal } = checked('revoke', options, ['signal'])
-    if (!isName(prefix)) {
-      throw new InvalidRequest(`revoke takes a prefix that is not empty, not ${describe(prefix)}`)
+  async revoke(prefixOrOptions, options) {
+    const isOfSubject = isPlainObject(prefixOrOptions)
+    checkCount('revoke', arguments, isOfSubject ? 1 : 2)
+    const prefix = isOfSubject ? undefined : prefixOrOptions
+    const { subject, signal } = isOfSubject
+      ? checked('revoke', prefixOrOptions, ['subject', 'signal'])
+      : checked('revoke', options, ['signal'])
+    if (!isName(prefix ?? subject)) {
+      const rule = 'revoke takes a prefix that is not empty, or { subject }'
+      throw new InvalidRequest(`${rule}, not ${describe(prefixOrOptions)}`)
     }
-    const body = JSON.stringify({ prefix, now: this.#caller.now().getTime() })
+
+    const body = JSON.stringify({ prefix, subject, now: this.#caller.now().getTime() })
     await this.#caller.call({
       method: 'POST',
       safety: REPEATABLE_WRITE,

@@ -104,6 +104,8 @@ export const PRESIGNED_SECONDS_MAX = 604_800
 export const POLL_SECONDS = { usual: 300, longest: 600 }
 /** The longest timeout and lease: a day. A timer of more than 24 days would fire at once. */
 export const TIMEOUT_SECONDS_MAX = 86_400
+/** The longest subject of temporary credentials that a server accepts. */
+export const SUBJECT_BYTES_MAX = 256
 /** The longest delay of a job that a server accepts. */
 export const DELAY_DAYS_MAX = 3650
 /**

@@ -676,6 +676,40 @@ const behaviours = {
     await renewing.partition(key).get('a')
   },
 
+  async subject_is_revoked_alone(fixture) {
+    const { key } = fixture
+    const endpoints = fixture.cluster.options.endpoints[1]
+    const kv = fixture.open({ endpoints })
+    /** @param {any} subject @param {string} prefix */
+    const member = async (subject, prefix) => {
+      const credentials = await kv.delegate({ expiresIn: 600, prefix, subject })
+      return fixture.open({ endpoints, credentials })
+    }
+    const bob = `${key} "bö"`
+    const ann = await member(`${key} ann`, key)
+    const elsewhere = await member(bob, `${key}/other`)
+    const watch = (await member(bob, key)).watch([key])
+    await next(watch)
+    await kv.revoke({ subject: bob })
+    for (const ended of [watch, elsewhere.watch([`${key}/other`])]) {
+      const drain = async () => {
+        for (;;) await next(ended)
+      }
+      equal((await fails(Denied, drain)).code, 'RevokedToken')
+    }
+    await ann.partition(key).get('a')
+    await (await member('é'.repeat(128), key)).partition(key).get('a')
+    for (const subject of ['', 'bob\n', 'é'.repeat(129), undefined]) {
+      await fails(InvalidRequest, () => member(subject, key))
+      // @ts-expect-error: it may be undefined
+      await fails(InvalidRequest, () => kv.revoke({ subject }))
+    }
+    // @ts-expect-error: it names nobody
+    await fails(InvalidRequest, () => kv.revoke({}))
+    // @ts-expect-error: it names both
+    await fails(InvalidRequest, () => kv.revoke(key, { subject: bob }))
+  },
+
   async slow_down_is_awaited_at_the_same_node(fixture) {
     await (await fixture.behind('slow')).insert('a', '1')
     const slowed = fixture.open({ endpoints: await fixture.faulty(['slow', 'silent']) })

@@ -580,6 +580,25 @@ class Behaviours(ClusterTest):
         self.assertRaisesRegex(k2v.Denied, "RevokedToken", list, watch)
         self.open(key=self.kv.delegate(expires_in=600, prefix=self.key))[self.key].get("a")
 
+    def test_subject_is_revoked_alone(self) -> None:
+        def member(subject: str, prefix: str) -> Any:
+            return self.open(key=self.kv.delegate(expires_in=600, prefix=prefix, subject=subject))[prefix]
+
+        bob = f'{self.key} "bö"'
+        ann, elsewhere = member(f"{self.key} ann", self.key), member(bob, f"{self.key}/other")
+        watch = member(bob, self.key).watch()
+        until_ready(watch)
+        self.kv.revoke(subject=bob)
+        self.assertRaisesRegex(k2v.Denied, "RevokedToken", list, watch)
+        self.assertRaisesRegex(k2v.Denied, "RevokedToken", lambda: list(elsewhere.watch()))
+        ann.get("a")
+        member("é" * 128, self.key).get("a")
+        for slip in ("", "bob\n", "é" * 129, None):
+            self.assertRaises(k2v.InvalidRequest, member, slip, self.key)
+            self.assertRaises(k2v.InvalidRequest, self.kv.revoke, subject=slip)
+        self.assertRaises(k2v.InvalidRequest, self.kv.revoke)
+        self.assertRaises(k2v.InvalidRequest, self.kv.revoke, self.key, subject=bob)
+
     def test_slow_down_is_awaited_at_the_same_node(self) -> None:
         self.behind("slow").insert("a", "1")
         slowed = self.open([control("/endpoint/slow"), control("/endpoint/silent")])

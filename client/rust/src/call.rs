@@ -336,16 +336,16 @@ impl Call {
         Self::post(bucket_path(bucket)?, "watch", Safety::Read).with_json(watch)
     }
 
-    /// Revokes temporary credentials. A repetition at worst revokes those that were issued during
-    /// the call.
-    pub(crate) fn revoke(bucket: &str, prefix: &str, now_ms: u64) -> Result<Self, InvalidArgument> {
-        if prefix.is_empty() {
-            return Err(InvalidArgument::EmptySetting {
-                what: "prefix to revoke",
-            });
-        }
+    /// Revokes the temporary credentials whose policy has `name` in this `field`. A repetition at
+    /// worst revokes those that were issued during the call.
+    pub(crate) fn revoke(
+        bucket: &str,
+        field: &str,
+        name: &str,
+        now_ms: u64,
+    ) -> Result<Self, InvalidArgument> {
         Self::post(bucket_path(bucket)?, "revoke", Safety::CoveredWrite)
-            .with_json(&json!({ "prefix": prefix, "now": now_ms }))
+            .with_json(&json!({ field: name, "now": now_ms }))
     }
 
     /// Makes an InsertBatch answer with the token and ETag of each write.

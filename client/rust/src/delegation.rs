@@ -19,6 +19,7 @@ use crate::client::CallResponse;
 use crate::error::{Error, InvalidArgument};
 use crate::expiry::unix_seconds;
 use crate::expiry::whole_seconds;
+use crate::limits::SUBJECT_BYTES_MAX;
 
 /// What temporary credentials allow. They never allow more than their key does at the time of a
 /// request.
@@ -28,6 +29,8 @@ pub struct Delegation {
     pub expires_in: Duration,
     /// The partitions that they open.
     pub scope: Scope,
+    /// Who gets them: see [`Delegation::subject()`].
+    pub subject: Option<String>,
     /// Whether they allow reads.
     pub read: bool,
     /// Whether they allow writes.
@@ -58,6 +61,7 @@ impl Delegation {
         Self {
             expires_in,
             scope,
+            subject: None,
             read: true,
             write: false,
             requests_per_second: None,
@@ -72,6 +76,18 @@ impl Delegation {
         Self {
             write: true,
             ..Self::read(scope, expires_in)
+        }
+    }
+
+    /// Names who gets them, in 1 to 256 bytes without control characters. It grants nothing.
+    ///
+    /// All credentials of a subject share its rates, whatever their scope, and
+    /// [`Bucket::revoke_subject`] ends them together. `stored_bytes` still counts the scope.
+    #[must_use]
+    pub fn subject(self, subject: impl Into<String>) -> Self {
+        Self {
+            subject: Some(subject.into()),
+            ..self
         }
     }
 }
@@ -107,6 +123,8 @@ struct Policy<'a> {
     prefix: Option<&'a str>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     all_partitions: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subject: Option<&'a str>,
     read: bool,
     write: bool,
     /// Milliseconds since 1970.
@@ -125,8 +143,8 @@ impl Bucket {
     /// Their time is counted from [`K2vClient::now`](crate::K2vClient::now).
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the prefix is empty, or if the client's own credentials are
-    /// temporary.
+    /// [`Error::InvalidArgument`] if the prefix is empty, if the subject is invalid, or if the
+    /// client's own credentials are temporary.
     ///
     /// ```
     /// use std::time::Duration;
@@ -150,6 +168,7 @@ impl Bucket {
             Scope::Prefix(prefix) => Some(prefix.as_str()),
             Scope::AllPartitions => None,
         };
+        let subject = delegation.subject.as_deref().map(checked).transpose()?;
 
         let now = self.client.now();
         let policy = Policy {
@@ -157,6 +176,7 @@ impl Bucket {
             bucket: &self.name,
             prefix,
             all_partitions: prefix.is_none(),
+            subject,
             read: delegation.read,
             write: delegation.write,
             issued: unix_millis(now),
@@ -178,14 +198,42 @@ impl Bucket {
     }
 
     /// Ends the temporary credentials that the client's key has issued so far for this bucket and
-    /// exactly this prefix. Later ones work.
+    /// exactly this prefix, with or without a subject. Later ones work.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the prefix is empty. [`Error::AccessDenied`] if the client's
     /// own credentials are temporary.
     pub async fn revoke(&self, prefix: impl AsRef<str>) -> Result<(), Error> {
-        let call = Call::revoke(&self.name, prefix.as_ref(), unix_millis(self.client.now()))?;
+        let prefix = prefix.as_ref();
+        if prefix.is_empty() {
+            let what = "prefix to revoke";
+            return Err(InvalidArgument::EmptySetting { what }.into());
+        }
+        self.revoke_by("prefix", prefix).await
+    }
+
+    /// Ends the temporary credentials that the client's key has issued so far for this bucket and
+    /// this [subject](Delegation::subject()), whatever their scope. Later ones work.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the subject is invalid. [`Error::AccessDenied`] if the
+    /// client's own credentials are temporary.
+    pub async fn revoke_subject(&self, subject: impl AsRef<str>) -> Result<(), Error> {
+        self.revoke_by("subject", checked(subject.as_ref())?).await
+    }
+
+    async fn revoke_by(&self, field: &str, name: &str) -> Result<(), Error> {
+        let call = Call::revoke(&self.name, field, name, unix_millis(self.client.now()))?;
         self.client.write(&call, CallResponse::nothing).await
+    }
+}
+
+/// Delegating sends nothing, so without this check only the holder would learn of the mistake.
+fn checked(subject: &str) -> Result<&str, InvalidArgument> {
+    if (1..=SUBJECT_BYTES_MAX).contains(&subject.len()) && !subject.contains(char::is_control) {
+        Ok(subject)
+    } else {
+        Err(InvalidArgument::Subject)
     }
 }
 

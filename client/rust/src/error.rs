@@ -654,6 +654,12 @@ pub enum InvalidArgument {
         "the prefix is empty: for the whole bucket, use `Scope::AllPartitions` or `watch_all_partitions`"
     )]
     EmptyPrefix,
+    /// The subject of temporary credentials is empty, too long, or has a control character.
+    #[error(
+        "a subject has 1 to {} bytes and no control characters",
+        crate::limits::SUBJECT_BYTES_MAX
+    )]
+    Subject,
     /// A causality token is empty.
     #[error("the causality token is empty: the read that it should come from may have failed")]
     EmptyToken,

@@ -149,6 +149,9 @@ pub const WAITING_CALLS_PER_POOL: u16 = 64;
 /// How much a server may send over HTTP/2 to a poll or watch that its caller does not read.
 pub const WAITING_WINDOW_BYTES: u32 = 512 * 1024;
 
+/// The longest subject of temporary credentials that a server accepts.
+pub const SUBJECT_BYTES_MAX: usize = 256;
+
 /// The idle time after which TCP keepalive probes start, so that a vanished peer is noticed even
 /// during a poll.
 pub const TCP_KEEPALIVE: Duration = Duration::from_secs(30);

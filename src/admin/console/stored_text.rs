@@ -45,9 +45,13 @@ pub(super) fn cell(text: &str) -> Markup {
     isolated(text, CELL_BYTES_MAX)
 }
 
-/// The prefix of temporary credentials, in a table.
-pub(super) fn user_prefix(prefix: &str) -> Markup {
-    html! { @if prefix.is_empty() { "all partitions" } @else { code { (cell(prefix)) } } }
+/// The user of temporary credentials, in a table: its subject, or else its prefix.
+pub(super) fn user(prefix: Option<&str>, subject: Option<&str>) -> Markup {
+    match (subject, prefix) {
+        (Some(subject), _) => html! { "subject " code { (cell(subject)) } },
+        (None, None | Some("")) => html! { "all partitions" },
+        (None, Some(prefix)) => html! { code { (cell(prefix)) } },
+    }
 }
 
 /// A key in a heading, or a message.

@@ -20,7 +20,7 @@ use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::process::{PauseGuard, cluster_time};
 use troupe_control::{
     AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Permissions,
-    Revocation, SecretKey,
+    Revocation, SecretKey, User,
 };
 use troupe_quorum::message::transaction::OutcomePool;
 
@@ -58,7 +58,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post::<()>(
             "RevokeCredentials",
             revoke,
-            "Revoke the temporary credentials of one prefix",
+            "Revoke the temporary credentials of one prefix or subject",
         )
         .takes::<RevokeCredentialsRequest>()
         .extension(),
@@ -232,19 +232,16 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: RevokeCredentialsRequest = call.body()?;
-    if asked.prefix.is_some() == asked.all_partitions {
-        return Err(AdminError::OneOf("`prefix` and `allPartitions`"));
-    }
     let invalid = |_| AdminError::Field {
         field: "prefix",
         expected: "the prefix of a policy, and not empty",
     };
-    let prefix = asked
-        .prefix
-        .as_deref()
-        .map(PartitionKey::new)
-        .transpose()
-        .map_err(invalid)?;
+    let user = match (&asked.prefix, &asked.subject, asked.all_partitions) {
+        (Some(prefix), None, false) => User::Prefix(PartitionKey::new(prefix).map_err(invalid)?),
+        (None, Some(subject), false) => User::Subject(subject.parse()?),
+        (None, None, true) => User::AllPartitions,
+        _ => return Err(AdminError::OneOf("`prefix`, `subject` and `allPartitions`")),
+    };
 
     let snapshot = admin.control.snapshot();
     let key = existing(&snapshot, &asked.access_key_id)?.id;
@@ -252,7 +249,7 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
     let up_to = cluster_time().for_revocations()?;
     let revocation = Revocation::new(
         key,
-        prefix,
+        user,
         bucket::existing(&snapshot, &asked.bucket_id)?,
         snapshot.clock_corrections.date(up_to.0),
     );

@@ -96,8 +96,13 @@ pub struct RecentRequest {
     /// The name of that key.
     pub key_name: Option<String>,
     /// The prefix of temporary credentials whose signature was verified. It is empty for all
-    /// partitions.
+    /// partitions, and null if they have a subject.
     pub prefix: Option<String>,
+    /// The subject of such credentials.
+    pub subject: Option<String>,
+    /// The id of the bucket that they are for, which `RevokeCredentials` needs. A refused request
+    /// may have asked for another one.
+    pub user_bucket_id: Option<String>,
     /// The `x-amz-request-id` of its answer, which the logs carry.
     pub request_id: Option<String>,
     /// The duration of a slow request.

@@ -67,14 +67,15 @@ pub struct TopResp {
     pub buckets: Vec<TopRow>,
     /// By access key.
     pub keys: Vec<TopRow>,
-    /// By the prefix of temporary credentials.
+    /// By the subject, or else the prefix, of temporary credentials.
     pub users: Vec<TopUser>,
     /// The node's reads from its disk during the sample.
     #[serde(default)]
     pub disk: DiskReadsResp,
 }
 
-/// The operations of one user: of all temporary credentials with the same key, bucket and prefix.
+/// The operations of one user: of all temporary credentials with the same key, bucket and subject,
+/// or with the same prefix and no subject.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TopUser {
@@ -82,8 +83,10 @@ pub struct TopUser {
     pub access_key_id: String,
     /// The name of the bucket.
     pub bucket: String,
-    /// The prefix. It is empty for all partitions.
-    pub prefix: String,
+    /// The prefix. It is empty for all partitions, and null for a subject.
+    pub prefix: Option<String>,
+    /// The subject, if the credentials have one.
+    pub subject: Option<String>,
     /// Operations that read or poll.
     pub reads: u64,
     /// Operations that insert or delete.
@@ -102,7 +105,8 @@ impl TopUser {
                 sum.writes = sum.writes.saturating_add(user.writes);
                 sum.refused = sum.refused.saturating_add(user.refused);
             };
-            sums.entry((&user.access_key_id, &user.bucket, &user.prefix))
+            let name = (&user.prefix, &user.subject);
+            sums.entry((&user.access_key_id, &user.bucket, name))
                 .and_modify(add)
                 .or_insert_with(|| user.clone());
         }

@@ -102,7 +102,7 @@ pub struct ApiKeyLimitChanges {
     pub stored_bytes: Option<Option<NonZeroU64>>,
 }
 
-/// Revokes the temporary credentials that a key has issued so far for one prefix.
+/// Revokes the temporary credentials that a key has issued so far for one prefix or subject.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RevokeCredentialsRequest {
@@ -110,8 +110,10 @@ pub struct RevokeCredentialsRequest {
     pub access_key_id: String,
     /// The bucket id: 64 hex digits.
     pub bucket_id: String,
-    /// Exactly the prefix in their policy.
+    /// Exactly the prefix in their policy, whether or not that has a subject.
     pub prefix: Option<String>,
+    /// Instead of `prefix`: exactly the subject in their policy, whatever its prefix.
+    pub subject: Option<String>,
     /// Instead of `prefix`: those whose policy has `allPartitions`. Those with a prefix stay valid.
     #[serde(default)]
     pub all_partitions: bool,

@@ -13,13 +13,13 @@
 use super::sigv4::SESSION_TOKEN_BYTES_MAX;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::num::NonZeroU64;
 use troupe_base::clock::WallMs;
-use troupe_base::ids::BucketId;
+use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::ISSUED_AHEAD_MS_MAX;
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
-use troupe_control::{AccessKey, ControlSnapshot, Limits};
+use troupe_control::{AccessKey, ControlSnapshot, Limits, Subject, User};
 
 /// What temporary credentials may do at most. An unknown field is refused, because it may be meant
 /// as a restriction.
@@ -36,6 +36,10 @@ pub struct Policy {
     /// The whole bucket, instead of a prefix.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_partitions: bool,
+    /// Who they were issued to. It takes the prefix's place as their user, and grants nothing.
+    #[serde(default, deserialize_with = "not_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Subject>,
     /// Whether they may read.
     #[serde(default)]
     pub read: bool,
@@ -124,6 +128,19 @@ impl Policy {
         self.prefix.as_deref().unwrap_or_default()
     }
 
+    /// The prefix; `None` for the whole bucket.
+    pub(crate) fn prefix_key(&self) -> Option<PartitionKey> {
+        PartitionKey::new(self.prefix()).ok()
+    }
+
+    /// Who their work is counted for: the subject, or else the prefix.
+    pub(crate) fn user(&self) -> User {
+        match &self.subject {
+            Some(subject) => User::Subject(subject.clone()),
+            None => User::of_prefix(self.prefix_key()),
+        }
+    }
+
     /// The bucket that it names now.
     pub(crate) fn bucket_id(&self, control: &ControlSnapshot, key: &AccessKey) -> Option<BucketId> {
         control
@@ -138,6 +155,13 @@ impl Policy {
     pub(crate) fn is_expired(&self, now: WallMs) -> bool {
         self.expires <= now.0 / 1000
     }
+}
+
+/// A null is a backend's unset variable, and such credentials would outlast their holder's
+/// revocation.
+fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Subject>, D::Error> {
+    let text = Option::<String>::deserialize(deserializer)?.unwrap_or_default();
+    text.parse().map(Some).map_err(serde::de::Error::custom)
 }
 
 #[cfg(test)]
@@ -169,6 +193,37 @@ mod tests {
             [6999, 7000].map(|ms| policy.is_expired(WallMs(ms))),
             [false, true]
         );
+    }
+
+    #[test]
+    fn a_subject_is_one_bounded_text_without_control_characters() {
+        let user = |fields: &str| {
+            let policy = parse(&format!(r#"{{"expires":7,"bucket":"app",{fields}}}"#)).ok()?;
+            Some(policy.user().subject()?.to_owned())
+        };
+        let of = |subject: &str| user(&format!(r#""prefix":"g/","subject":{subject}"#));
+        let longest = "é".repeat(128);
+        assert_eq!(of(r#""b\u00f6\"b""#).as_deref(), Some("bö\"b"));
+        assert_eq!(of(&format!("\"{longest}\"")).as_ref(), Some(&longest));
+        assert_eq!(user(r#""subject":"bob""#), None, "it needs a prefix");
+
+        for subject in [
+            r#""""#,
+            "null",
+            "7",
+            r#"["bob"]"#,
+            r#""bob\n""#,
+            r#""\u007f""#,
+            r#""\ud800""#,
+            r#""ann","subject":"bob""#,
+            r#""ann","\u0073ubject":"bob""#,
+            r#""ann","subject":null"#,
+            &format!("\"{longest}a\""),
+        ] {
+            let json =
+                format!(r#"{{"expires":7,"bucket":"app","prefix":"g/","subject":{subject}}}"#);
+            assert!(parse(&json).is_err(), "{json}");
+        }
     }
 
     #[test]

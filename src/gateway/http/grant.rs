@@ -34,7 +34,7 @@ use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_base::process::{cluster_now, cluster_time};
 use troupe_control::{
-    AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas, Revocation,
+    AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas, Revocation, User,
 };
 use troupe_replication::quota::{CallerQuotas, QuotaScope};
 use troupe_replication::{Replicas, UserRevocations};
@@ -46,6 +46,8 @@ pub struct Requester {
     pub(crate) key: KeyId,
     /// The policy of temporary credentials.
     pub(crate) policy: Option<Arc<Policy>>,
+    /// The user that the policy names.
+    user: Option<User>,
     /// For a presigned URL: the first second in which it is refused, since 1970.
     url_expires_s: Option<u64>,
     account: Account,
@@ -74,11 +76,16 @@ impl Requester {
             // By the id, because a bucket has several names. A policy that names no bucket permits
             // nothing.
             let bucket = key.and_then(|key| policy.bucket_id(control, key));
-            own.user(bucket.map(|id| id.0).unwrap_or_default(), policy.prefix())
+            let bucket = bucket.map(|id| id.0).unwrap_or_default();
+            match &policy.subject {
+                Some(subject) => own.subject(bucket, subject.as_str()),
+                None => own.user(bucket, policy.prefix()),
+            }
         });
 
         Ok(Requester {
             key: signed.key,
+            user: policy.as_deref().map(Policy::user),
             policy,
             url_expires_s: signed.url_expires_s,
             account,
@@ -87,12 +94,12 @@ impl Requester {
         })
     }
 
-    /// Makes every later check cover the revocations of its user.
+    /// Makes every later check cover the revocations of its prefix and its subject.
     pub(super) async fn fetch_revocations(&mut self, replicas: &Replicas) {
-        let prefix = self
-            .user_prefix()
-            .and_then(|prefix| PartitionKey::new(prefix).ok());
-        self.revocations = Some(replicas.revocations(self.key, prefix).await);
+        if let Some(policy) = &self.policy {
+            let fetch = replicas.revocations(self.key, policy.prefix_key(), policy.subject.clone());
+            self.revocations = Some(fetch.await);
+        }
     }
 
     /// The account that its work is charged to.
@@ -100,10 +107,9 @@ impl Requester {
         self.account
     }
 
-    /// The prefix of temporary credentials, which is empty for all partitions. `None` for the key's
-    /// own credentials.
-    pub(crate) fn user_prefix(&self) -> Option<&str> {
-        self.policy.as_deref().map(Policy::prefix)
+    /// The user of temporary credentials. `None` for the key's own credentials.
+    pub(crate) fn user(&self) -> Option<&User> {
+        self.user.as_ref()
     }
 
     /// The same signer, with the request that ends if its shares are taken away.
@@ -269,14 +275,28 @@ impl Requester {
     }
 }
 
-/// The prefix of temporary credentials, or a dash. It is quoted, so that it cannot forge a field or
-/// a line.
-pub(super) struct LoggedPrefix<'r>(pub(super) Option<&'r Requester>);
+/// The subject or else the prefix of temporary credentials, or a dash. It is quoted, so that it
+/// cannot forge a field or a line.
+pub(super) struct LoggedUser<'r>(Option<&'r User>);
 
-impl fmt::Display for LoggedPrefix<'_> {
+impl<'r> LoggedUser<'r> {
+    pub(super) fn of(requester: Option<&'r Requester>) -> LoggedUser<'r> {
+        LoggedUser(requester.and_then(Requester::user))
+    }
+
+    /// The name of its field in a line of the log.
+    pub(super) fn field(&self) -> &'static str {
+        match self.0.and_then(User::subject) {
+            Some(_) => "subject",
+            None => "prefix",
+        }
+    }
+}
+
+impl fmt::Display for LoggedUser<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0.and_then(Requester::user_prefix) {
-            Some(prefix) => write!(f, "{prefix:?}"),
+        match self.0.and_then(|user| user.subject().or(user.prefix())) {
+            Some(name) => write!(f, "{name:?}"),
             None => f.write_str("-"),
         }
     }
@@ -373,6 +393,7 @@ impl Grant {
         let requester = Requester {
             key: KeyId::from_random([0; 12]),
             policy: None,
+            user: None,
             url_expires_s: None,
             account: Account::of_key([0; 12]),
             revocations: None,
@@ -500,6 +521,7 @@ impl Grant {
         let key = key_max.map(|max| (QuotaScope::of_key(access_key), max.get()));
 
         // A user is limited by a quota of its own, or by its share of the key's or the bucket's.
+        // Both count the prefix, also with a subject, because an item does not record its writer.
         let has_share = key.is_some() || control.bucket(bucket)?.quotas != Quotas::default();
         let user = policy.filter(|policy| has_share || policy.stored_bytes.is_some());
         let is_counted = may_count(access_key, bucket, &self.terms.prefix);
@@ -659,9 +681,10 @@ impl Grant {
     /// Logs the error that ends a response after its status was sent. It is no warning, because
     /// credentials expire all the time.
     pub(super) fn log_stream_failure(&self, error: &ApiError) {
+        let user = LoggedUser::of(Some(self.requester()));
         log::info!(
             target: "troupe::http",
-            code = error.code(), bucket:% = self.bucket(), key:% = self.key(), prefix:% = LoggedPrefix(Some(self.requester()));
+            code = error.code(), bucket:% = self.bucket(), key:% = self.key(), (user.field()):% = user;
             "a stream ended with an error"
         );
     }

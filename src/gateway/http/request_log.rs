@@ -2,7 +2,7 @@
 //! keys and values are never logged. The logger adds the request's id to each line.
 
 use super::error::ApiError;
-use super::grant::{LoggedPrefix, Requester};
+use super::grant::{LoggedUser, Requester};
 use super::limits::{DENIAL_KEY_CHARS, REFUSAL_DETAIL_CHARS};
 use super::query::Query;
 use super::route::{Target, route};
@@ -61,10 +61,11 @@ impl RequestLog {
         if took > self.slow_after && !asked.is_poll {
             self.slow(asked, status, took);
         }
+        let user = LoggedUser::of(asked.requester);
         log::debug!(
             target: REQUEST_LOG_TARGET,
             call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(key_of(asked.requester)),
-            partition:% = OrDash(self.partition_name(asked)), status, ms = ms(took), prefix:% = LoggedPrefix(asked.requester);
+            partition:% = OrDash(self.partition_name(asked)), status, ms = ms(took), (user.field()):% = user;
             "answered a client"
         );
     }
@@ -94,7 +95,6 @@ impl RequestLog {
         let call = call_of(head, target.as_ref()).name();
         let status = error.status().as_u16();
         let bucket = bucket.map(|bucket| bucket.id);
-        let prefix = requester.and_then(Requester::user_prefix);
 
         let reason = if error.status() == StatusCode::FORBIDDEN {
             let reason = reason(error, key);
@@ -106,23 +106,23 @@ impl RequestLog {
             self.denied(reason, id, key, name, requester);
             reason
         } else {
+            let user = LoggedUser::of(requester);
             log::warn!(
                 target: "troupe::http",
                 code = error.code(), call, bucket:% = OrDash(bucket), key:% = OrDash(key_of(requester)), status,
-                prefix:% = LoggedPrefix(requester);
+                (user.field()):% = user;
                 "a request was refused"
             );
             error.code()
         };
 
         // A user is counted under the bucket of its policy, whichever it has asked for.
-        if let Some(key) = key
-            && let Some(policy) = requester.and_then(|requester| requester.policy.as_deref())
-        {
-            let own = control.resolve_bucket(&policy.bucket, key);
-            if let Some(bucket) = own.map(|own| own.id).or(bucket) {
-                self.top.count_refusal(&key.id, policy.prefix(), bucket);
-            }
+        let user = requester.and_then(Requester::user);
+        let user_bucket = requester
+            .and_then(|requester| requester.policy.as_deref())
+            .and_then(|policy| policy.bucket_id(&control, key?));
+        if let (Some(key), Some(user), Some(bucket)) = (key, user, user_bucket.or(bucket)) {
+            self.top.count_refusal(&key.id, user, bucket);
         }
 
         self.metrics.activity.note_refusal(NotedRequest {
@@ -135,7 +135,8 @@ impl RequestLog {
             bucket,
             key: key.map(|key| key.id),
             account: requester.map(Requester::account),
-            prefix: prefix.map(str::to_owned),
+            user: user.cloned(),
+            user_bucket,
             took: None,
             count: 1,
         });
@@ -158,11 +159,12 @@ impl RequestLog {
                 id.as_str()
             }
         });
+        let user = LoggedUser::of(requester);
         // The response does not distinguish an unknown key from a wrong secret; the log and the
         // metrics do.
         log::warn!(
             target: "troupe::http",
-            reason, key = shown, bucket, prefix:% = LoggedPrefix(requester);
+            reason, key = shown, bucket, (user.field()):% = user;
             "a request was denied"
         );
 
@@ -174,12 +176,13 @@ impl RequestLog {
     fn slow(&self, asked: &RequestInfo<'_>, status: u16, took: Duration) {
         let context = RequestContext::current().unwrap_or_default();
         let partition = self.partition_name(asked);
+        let user = LoggedUser::of(asked.requester);
         log::warn!(
             target: "troupe::http",
             call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(key_of(asked.requester)),
             partition:% = OrDash(partition.as_ref()), status, ms = ms(took), queue_ms = ms(context.queue()),
             disk_ms = ms(context.disk()), journal_ms = ms(context.journal()), peers_ms = ms(context.peers()),
-            peer:% = OrDash(context.slowest_peer()), prefix:% = LoggedPrefix(asked.requester);
+            peer:% = OrDash(context.slowest_peer()), (user.field()):% = user;
             "slow request"
         );
 
@@ -218,10 +221,9 @@ impl RequestLog {
             bucket: asked.bucket,
             key: key_of(asked.requester),
             account: asked.requester.map(Requester::account),
-            prefix: asked
-                .requester
-                .and_then(Requester::user_prefix)
-                .map(str::to_owned),
+            user: asked.requester.and_then(Requester::user).cloned(),
+            // A request is admitted only to the bucket of its policy.
+            user_bucket: asked.requester.and_then(Requester::user).and(asked.bucket),
             took: Some(took),
             count: 1,
         });

@@ -12,7 +12,7 @@ use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::BucketId;
 use troupe_base::request_context::CorrelationId;
-use troupe_control::KeyId;
+use troupe_control::{KeyId, User};
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -61,8 +61,10 @@ pub struct NotedRequest {
     pub key: Option<KeyId>,
     /// Who signed it, if the signature was verified.
     pub account: Option<Account>,
-    /// The prefix of its temporary credentials; empty for all partitions.
-    pub prefix: Option<String>,
+    /// The user of its temporary credentials.
+    pub user: Option<User>,
+    /// The bucket that these are for. A refused request may have asked for another one.
+    pub user_bucket: Option<BucketId>,
     /// The duration of a slow request.
     pub took: Option<Duration>,
     /// How many requests it stands for.
@@ -203,7 +205,8 @@ mod tests {
             key: None,
             id: None,
             account: None,
-            prefix: None,
+            user: None,
+            user_bucket: None,
             took: None,
             count: 1,
         }

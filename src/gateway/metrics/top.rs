@@ -11,7 +11,7 @@ use std::hash::Hash;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use troupe_base::ids::{BucketId, Partition};
-use troupe_control::KeyId;
+use troupe_control::{KeyId, User};
 
 /// The samples that are being taken at a node. Shared by all HTTP workers.
 #[derive(Debug, Default)]
@@ -35,8 +35,8 @@ pub struct Sample {
     pub buckets: HeavyHitters<BucketId>,
     /// By access key.
     pub keys: HeavyHitters<KeyId>,
-    /// By the key, bucket and prefix of temporary credentials.
-    pub users: HeavyHitters<(KeyId, BucketId, String)>,
+    /// By the key, bucket and user of temporary credentials.
+    pub users: HeavyHitters<(KeyId, BucketId, User)>,
 }
 
 /// A sample that is being taken. Dropping it ends the counting.
@@ -46,12 +46,12 @@ pub struct Sampling<'t> {
 }
 
 impl Top {
-    /// Counts one operation: a call, or one element of a batch. `prefix` is that of temporary
+    /// Counts one operation: a call, or one element of a batch. `user` is that of temporary
     /// credentials.
     pub(crate) fn count(
         &self,
         key: &KeyId,
-        prefix: Option<&str>,
+        user: Option<&User>,
         bucket: BucketId,
         partition: Option<&Partition>,
         access: Access,
@@ -59,10 +59,8 @@ impl Top {
         self.each_sample(|sample| {
             sample.keys.count(*key, access);
             sample.buckets.count(bucket, access);
-            if let Some(prefix) = prefix {
-                sample
-                    .users
-                    .count((*key, bucket, prefix.to_owned()), access);
+            if let Some(user) = user {
+                sample.users.count((*key, bucket, user.clone()), access);
             }
             if let Some(partition) = partition {
                 sample.partitions.count(partition.clone(), access);
@@ -72,8 +70,8 @@ impl Top {
 
     /// Counts a refused request of temporary credentials. A user beyond its rate may have hardly
     /// any operation.
-    pub(crate) fn count_refusal(&self, key: &KeyId, prefix: &str, bucket: BucketId) {
-        self.each_sample(|sample| sample.users.hit((*key, bucket, prefix.to_owned())).refused += 1);
+    pub(crate) fn count_refusal(&self, key: &KeyId, user: &User, bucket: BucketId) {
+        self.each_sample(|sample| sample.users.hit((*key, bucket, user.clone())).refused += 1);
     }
 
     /// Begins to count operations.
@@ -210,20 +208,21 @@ mod tests {
         let key = KeyId::from_random([1; 12]);
         let bucket = BucketId([2; 32]);
         let sampling = top.begin().unwrap();
+        let subject = |name: &str| User::Subject(name.parse().unwrap());
         for user in 0..10_000 {
             top.count(
                 &key,
-                Some(&format!("u/{user}/")),
+                Some(&subject(&user.to_string())),
                 bucket,
                 None,
                 Access::Read,
             );
             if user % 100 == 0 {
-                top.count_refusal(&key, "u/eve/", bucket);
+                top.count_refusal(&key, &subject("eve"), bucket);
             }
         }
-        let ((_, _, prefix), counted) = sampling.finish().users.busiest().next().unwrap();
-        assert_eq!((&*prefix, counted.refused), ("u/eve/", 100));
+        let ((_, _, user), counted) = sampling.finish().users.busiest().next().unwrap();
+        assert_eq!((user, counted.refused), (subject("eve"), 100));
     }
 
     #[test]

@@ -466,7 +466,7 @@ fn a_key_that_was_imported_by_hand_gets_its_restrictions_back() {
         .post("/v2/UpdateKey", &[("id", &expired.key_id)], &past)
         .expect(200);
     let signed_in_s = now_s();
-    old.command(0, &["key", "revoke", "app", "--prefix", "u/ann/"]);
+    old.command(0, &["key", "revoke", "app", "--subject", "ann"]);
     repository.run(&old.members[0].cli, "create");
     for key in [&key, &expired] {
         new.command(0, &["key", "import", "--yes", &key.key_id, &key.secret]);
@@ -494,7 +494,7 @@ fn a_key_that_was_imported_by_hand_gets_its_restrictions_back() {
     );
     for (issued_s, status) in [(signed_in_s, 403), (now_s() + 1, 200)] {
         let policy = json!({
-            "expires": now_s() + 3600, "issued": issued_s * 1000, "bucket": "mail", "prefix": "u/ann/", "read": true,
+            "expires": now_s() + 3600, "issued": issued_s * 1000, "bucket": "mail", "prefix": "u/ann/", "subject": "ann", "read": true,
         });
         new.client(0)
             .with_key(&key)

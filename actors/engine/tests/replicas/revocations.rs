@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::{CUT_OFF_AFTER_MS, REVOCATION_REFRESH_MS};
-use troupe_control::{ClockCorrections, Command, KeyId, Limits, Revocation, SecretKey};
+use troupe_control::{ClockCorrections, Command, KeyId, Limits, Revocation, SecretKey, User};
 use troupe_replication::UserRevocations;
 use troupe_test_engines::{BUCKET, Cluster, until, with_cluster, with_paused_time};
 use troupe_test_kit::effort::seeds;
@@ -17,13 +17,21 @@ use troupe_test_kit::effort::seeds;
 const KEY: KeyId = KeyId::from_random([7; 12]);
 const CUT_OFF_AFTER: Duration = Duration::from_millis(CUT_OFF_AFTER_MS);
 const NODES: usize = 4;
-const USERS: [&str; 3] = ["", "/", "u/ann/"];
+/// Their items have the same partition key.
+const USERS: [&str; 3] = ["", "/", "@/"];
+
+/// All partitions for an empty text, a subject after `@`, and otherwise a prefix.
+fn named(user: &str) -> User {
+    match user.strip_prefix('@') {
+        Some(subject) => User::Subject(subject.parse().unwrap()),
+        None => User::of_prefix(PartitionKey::new(user).ok()),
+    }
+}
 
 async fn revoke(cluster: &Cluster, at: usize, user: &str, up_to_ms: u64) -> bool {
-    let prefix = PartitionKey::new(user).ok();
     let revocation = Revocation {
         key: KEY,
-        prefix,
+        user: named(user),
         bucket: BUCKET,
         aliases: [].into(),
         date: ClockCorrections::default().date(up_to_ms),
@@ -35,10 +43,16 @@ async fn revoke(cluster: &Cluster, at: usize, user: &str, up_to_ms: u64) -> bool
         .is_ok()
 }
 
+/// A subject's credentials are for the prefix `group/`.
 async fn begin_request(cluster: &Cluster, at: usize, user: &str) -> UserRevocations {
+    let (prefix, subject) = match named(user) {
+        User::AllPartitions => (None, None),
+        User::Prefix(prefix) => (Some(prefix), None),
+        User::Subject(subject) => (PartitionKey::new("group/").ok(), Some(subject)),
+    };
     cluster.nodes[at]
         .replicas
-        .revocations(KEY, PartitionKey::new(user).ok())
+        .revocations(KEY, prefix, subject)
         .await
 }
 
@@ -52,21 +66,54 @@ fn is_revoked(request: &UserRevocations, issued_ms: u64) -> Option<bool> {
 #[test]
 fn a_revocation_wakes_the_requests_of_its_user_at_every_node_and_no_others() {
     with_cluster(async |cluster| {
-        let requests = join_all((0..NODES).map(|at| begin_request(&cluster, at, "/"))).await;
-        let other = begin_request(&cluster, 0, "").await;
-        let woken = join_all(requests.iter().map(UserRevocations::changed));
-        assert!(revoke(&cluster, 1, "/", 5).await && revoke(&cluster, 2, "/", 3).await);
-        timeout(Duration::from_secs(1), woken).await.unwrap();
-        for request in requests
-            .iter()
-            .chain([&begin_request(&cluster, 3, "/").await])
-        {
-            assert_eq!(
-                [5, 6].map(|issued_ms| is_revoked(request, issued_ms)),
-                [Some(true), Some(false)]
-            );
+        // What is revoked, whose requests end, and whose do not.
+        for (revoked, user, spared) in [
+            ("/", "/", ["", "@/"]),
+            ("@ann", "@ann", ["ann", "@bob"]),
+            ("group/", "@bob", ["", "group"]),
+        ] {
+            let requests = join_all((0..NODES).map(|at| begin_request(&cluster, at, user))).await;
+            let woken = join_all(requests.iter().map(UserRevocations::changed));
+            assert!(revoke(&cluster, 1, revoked, 5).await && revoke(&cluster, 2, revoked, 3).await);
+            timeout(Duration::from_secs(1), woken).await.unwrap();
+
+            let later = begin_request(&cluster, 3, user).await;
+            for request in requests.iter().chain([&later]) {
+                assert_eq!(
+                    [5, 6].map(|issued_ms| is_revoked(request, issued_ms)),
+                    [Some(true), Some(false)]
+                );
+            }
+            for other in spared {
+                let request = begin_request(&cluster, 0, other).await;
+                assert_eq!(is_revoked(&request, 0), Some(false), "{other}");
+            }
         }
-        assert_eq!(is_revoked(&other, 0), Some(false));
+    });
+}
+
+#[test]
+fn a_node_admits_a_subject_only_if_it_knows_the_revocations_of_its_prefix_too() {
+    with_cluster(async |cluster| {
+        let replicas = &cluster.nodes[3].replicas;
+        let begin = |prefix, subject: &str| {
+            replicas.revocations(KEY, PartitionKey::new(prefix).ok(), subject.parse().ok())
+        };
+        assert!(revoke(&cluster, 0, "@eve", 5).await && revoke(&cluster, 0, "closed/", 5).await);
+        begin("open/", "ann").await;
+        begin("closed/", "eve").await;
+
+        cluster.sever(3);
+        for (prefix, subject, expected) in [
+            ("open/", "ann", Some(false)),
+            ("open/", "unread", None),
+            ("unread/", "ann", None),
+            ("closed/", "unread", Some(true)),
+            ("unread/", "eve", Some(true)),
+        ] {
+            let request = begin(prefix, subject).await;
+            assert_eq!(is_revoked(&request, 5), expected, "{prefix} {subject}");
+        }
     });
 }
 
@@ -78,7 +125,7 @@ fn a_revocation_in_another_bucket_keeps_the_earlier_one() {
         assert!(revoke(&cluster, 0, "", 5).await);
         let other = Revocation {
             key: KEY,
-            prefix: None,
+            user: User::AllPartitions,
             bucket: BucketId([2; 32]),
             aliases: [].into(),
             date: ClockCorrections::default().date(3),
@@ -95,10 +142,10 @@ fn a_revocation_in_another_bucket_keeps_the_earlier_one() {
 #[test]
 fn a_node_reads_for_the_users_whose_requests_are_under_way_and_for_no_others() {
     with_cluster(async |cluster| {
-        let waiting = begin_request(&cluster, 3, "waiting/").await;
+        let waiting = begin_request(&cluster, 3, "@waiting").await;
         drop(begin_request(&cluster, 3, "idle/").await);
         cluster.sever(3);
-        assert!(revoke(&cluster, 0, "waiting/", 5).await);
+        assert!(revoke(&cluster, 0, "@waiting", 5).await);
         assert_eq!(
             is_revoked(&begin_request(&cluster, 3, "idle/").await, 0),
             Some(false),

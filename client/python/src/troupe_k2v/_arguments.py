@@ -9,6 +9,7 @@ a URL and as its value in JSON.
 
 import enum
 import math
+import unicodedata
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import Final, TypeAlias, TypeVar, cast
@@ -67,6 +68,15 @@ def key(name: str, value: object) -> str:
     text = value if type(value) is str else check(name, value, str)
     if not text:
         raise InvalidRequest(f"{name} must not be empty")
+    return text
+
+
+def subject(value: object) -> str:
+    """Delegating sends nothing, so without this check only the holder would learn of the mistake."""
+    text = key("subject", value)
+    is_plain = all(unicodedata.category(character) not in ("Cc", "Cs") for character in text)
+    if not is_plain or len(text.encode()) > limits.SUBJECT_BYTES_MAX:
+        raise InvalidRequest(f"a subject has 1 to {limits.SUBJECT_BYTES_MAX} bytes of UTF-8 and no control characters")
     return text
 
 

@@ -98,6 +98,7 @@ class BaseBucket:
         expires_in: Duration,
         prefix: str | Omitted = OMITTED,
         all_partitions: bool = False,
+        subject: str | Omitted = OMITTED,
         read: bool = True,
         write: bool = False,
         requests_per_second: int | Omitted = OMITTED,
@@ -108,6 +109,9 @@ class BaseBucket:
 
         They last at most a year, and never allow more than the access key does at the time of their use. No request is
         made, so a wrong clock is corrected only if the bucket has made a call before.
+
+        `subject` names who gets them, in 1 to 256 bytes without control characters. It grants nothing. All credentials
+        of a subject share its rates, and `revoke` can end them together. `stored_bytes` still counts the prefix.
 
         Their calls wait beyond the two rates. A write beyond `stored_bytes` is `Denied`, with the code `QuotaExceeded`.
         """
@@ -122,6 +126,8 @@ class BaseBucket:
             "write": arguments.check("write", write, bool),
             "issued": self._caller.now_ms(),
         }
+        if subject is not OMITTED:
+            policy["subject"] = arguments.subject(subject)
         for field, name, limit in (
             ("requestsPerSecond", "requests_per_second", requests_per_second),
             ("bytesPerSecond", "bytes_per_second", bytes_per_second),
@@ -159,14 +165,22 @@ def read(self: BaseBucket, keys: Iterable[tuple[str, str]]) -> Steps[list[Item |
     return self._caller.call(Call("POST", Safety.READ, query={"search": ""}, body=wire.body(queries)), parse)
 
 
-def revoke(self: BaseBucket, prefix: str) -> Steps[None]:
-    """Ends the temporary credentials that this key has issued so far for exactly this prefix. Later ones work."""
+def revoke(self: BaseBucket, prefix: str | Omitted = OMITTED, *, subject: str | Omitted = OMITTED) -> Steps[None]:
+    """Ends the temporary credentials that this key has issued so far for this bucket. Later ones work.
+
+    Give either exactly their `prefix`, which ends those with a subject too, or their `subject`, whatever the prefix.
+    """
+    if (prefix is OMITTED) == (subject is OMITTED):
+        raise InvalidRequest("revoke takes either a prefix or a subject")
+    user = (
+        {"prefix": arguments.key("prefix", prefix)} if subject is OMITTED else {"subject": arguments.subject(subject)}
+    )
 
     def parse(answer: Answer) -> None:
         if answer.status != 204:
             raise ValueError(f"its status is {answer.status}")
 
-    body = wire.body({"prefix": arguments.key("prefix", prefix), "now": self._caller.now_ms()})
+    body = wire.body({**user, "now": self._caller.now_ms()})
     return self._caller.call(Call("POST", Safety.REPEATABLE_WRITE, query={"revoke": ""}, body=body), parse)
 
 

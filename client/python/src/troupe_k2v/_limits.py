@@ -144,6 +144,9 @@ EXPIRES_AT_MIN = 1_000_000_000
 VALUE_YEARS_MAX = 30
 """A longer `expires_in` of a value is refused. It is a Unix time given by mistake."""
 
+SUBJECT_BYTES_MAX = 256
+"""The longest subject of temporary credentials that a server accepts."""
+
 DELEGATION_YEARS_MAX = 1
 """A longer `expires_in` of a delegation is refused, for the same reason."""
 

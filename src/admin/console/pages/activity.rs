@@ -4,7 +4,7 @@ use crate::CallFailure;
 use crate::console::fields::url;
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::LIST_BYTES_MAX;
-use crate::console::stored_text::{cell, user_prefix};
+use crate::console::stored_text::{cell, user};
 use crate::console::visit::{ALL_NODES, Visit};
 use crate::console::widgets::{
     Tone, badge, bounded_table, card, count, counted, empty, field, filter, latency, sentence,
@@ -85,6 +85,7 @@ fn matches(request: &RecentRequest, search: &str) -> bool {
         &request.access_key_id,
         &request.key_name,
         &request.prefix,
+        &request.subject,
         &request.request_id,
     ]
     .into_iter()
@@ -119,7 +120,9 @@ fn row(node: &str, request: &RecentRequest) -> Markup {
                 @if let Some(id) = &request.access_key_id {
                     a href=(url("/key", &[("id", id)])) { (cell(request.key_name.as_deref().filter(|name| !name.is_empty()).unwrap_or(id))) }
                 } @else { span.faint { "none" } }
-                @if let Some(prefix) = &request.prefix { small { "for " (user_prefix(prefix)) } }
+                @if request.prefix.is_some() || request.subject.is_some() {
+                    small { "for " (user(request.prefix.as_deref(), request.subject.as_deref())) }
+                }
             }
             td.num.wide {
                 (when(&request.time)) small { "on " (short_id(node)) }

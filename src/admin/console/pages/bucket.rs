@@ -5,7 +5,7 @@ use super::grants;
 use crate::console::fields::{Fields, url};
 use crate::console::frame::Page;
 use crate::console::limits::{PARTITIONS_SCANNED, SIDE_LIST_BYTES_MAX};
-use crate::console::stored_text::{cell, user_prefix};
+use crate::console::stored_text::{self, cell};
 use crate::console::visit::{ALL_NODES, Done, Visit};
 use crate::console::widgets::{
     Tone, bar, bounded_table, card, confirmed, count, counted, field, or_reason, popup, size, stat,
@@ -211,7 +211,7 @@ async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
         @if !users.is_empty() {
             (bounded_table(&user_columns, users.iter().take(PARTITION_ROWS), (SIDE_LIST_BYTES_MAX, "troupe top"), |user| html! {
                 tr {
-                    td { (user_prefix(&user.prefix)) small { (cell(&user.access_key_id)) } }
+                    td { (stored_text::user(user.prefix.as_deref(), user.subject.as_deref())) small { (cell(&user.access_key_id)) } }
                     td.num { (rate(user.reads.saturating_add(user.writes))) } td.num { (rate(user.refused)) }
                 }
             }))

@@ -1,4 +1,5 @@
-//! Revoke: an access key ends the temporary credentials that it has issued for one prefix.
+//! Revoke: an access key ends the temporary credentials that it has issued for one prefix or one
+//! subject.
 
 use super::request::{null_is_false, parse};
 use super::service::{Admitted, Outcome, Service, despite_hang_up};
@@ -13,7 +14,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{ISSUED_AHEAD_MS_MAX, REVOCATION_BYTES_DEFAULT, REVOCATION_BYTES_MIN};
 use troupe_base::process::cluster_time;
-use troupe_control::Revocation;
+use troupe_control::{Revocation, Subject, User};
 use troupe_shard::{UnknownCause, WriteError};
 
 #[derive(Deserialize)]
@@ -22,21 +23,28 @@ pub(super) struct RawRevoke {
     prefix: Option<String>,
     #[serde(default, deserialize_with = "null_is_false")]
     all_partitions: bool,
+    subject: Option<Subject>,
     /// The time by the clock that sets `issued`, in milliseconds since 1970.
     now: Option<u64>,
 }
 
-/// The prefix, or `None` for all partitions, and the latest time of issue to refuse. That is the
-/// later of the two clocks, so a skew may refuse credentials that are newer than the call, but
-/// spares none that are older.
-pub fn parse_revoke(body: &[u8], now: WallMs) -> Result<(Option<PartitionKey>, u64), ApiError> {
+/// Whose credentials end, and the latest time of issue to refuse. That is the later of the two
+/// clocks, so a skew may refuse credentials that are newer than the call, but spares none that are
+/// older.
+pub fn parse_revoke(body: &[u8], now: WallMs) -> Result<(User, u64), ApiError> {
     let asked: RawRevoke = parse(body)?;
-    if asked.prefix.is_some() == asked.all_partitions {
-        return Err(ApiError::Field {
-            name: "prefix",
-            rule: "or \"allPartitions\": true is needed, but not both",
-        });
-    }
+    let user = match (asked.prefix, asked.subject, asked.all_partitions) {
+        (Some(prefix), None, false) => User::Prefix(PartitionKey::new(&prefix)?),
+        (None, Some(subject), false) => User::Subject(subject),
+        (None, None, true) => User::AllPartitions,
+        _ => {
+            return Err(ApiError::Field {
+                name: "prefix",
+                rule: "or 'subject' or \"allPartitions\": true is needed, but only one of them",
+            });
+        }
+    };
+
     let up_to_ms = asked.now.unwrap_or(0).max(now.0);
     if up_to_ms - now.0 > ISSUED_AHEAD_MS_MAX {
         return Err(ApiError::Field {
@@ -44,10 +52,7 @@ pub fn parse_revoke(body: &[u8], now: WallMs) -> Result<(Option<PartitionKey>, u
             rule: "is far ahead of the node's clock: it counts Unix milliseconds",
         });
     }
-    Ok((
-        asked.prefix.as_deref().map(PartitionKey::new).transpose()?,
-        up_to_ms,
-    ))
+    Ok((user, up_to_ms))
 }
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
@@ -57,7 +62,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     }
 
     let time = cluster_time();
-    let (prefix, asked_ms) = parse_revoke(request.body, time.current()?)?;
+    let (user, asked_ms) = parse_revoke(request.body, time.current()?)?;
     let up_to_ms = asked_ms.max(time.for_revocations()?.0);
 
     let bucket = request
@@ -75,12 +80,13 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     line.note_fields(json!({
         "accessKeyId": key.as_str(),
         "bucketId": bucket.id.to_string(),
-        "prefix": prefix.as_ref().map(PartitionKey::as_str),
-        "allPartitions": prefix.is_none(),
+        "prefix": user.prefix().filter(|prefix| !prefix.is_empty()),
+        "subject": user.subject(),
+        "allPartitions": user == User::AllPartitions,
     }));
 
     let date = request.control.clock_corrections.date(up_to_ms);
-    let revocation = Revocation::new(key, prefix, bucket, date);
+    let revocation = Revocation::new(key, user, bucket, date);
     let bytes_max = allowance
         .key
         .stored_bytes
@@ -118,11 +124,14 @@ mod tests {
         assert_eq!(up_to(r#"{"allPartitions":true}"#), Some(50));
         assert_eq!(up_to(r#"{"prefix":"u/","now":40}"#), Some(50));
         assert_eq!(up_to(r#"{"prefix":"u/","now":60}"#), Some(60));
+        assert_eq!(up_to(r#"{"subject":"bob","now":40}"#), Some(50));
+        assert_eq!(up_to(r#"{"subject":"bob","now":60}"#), Some(60));
         for body in [
             "{}",
             r#"{"prefix":""}"#,
             r#"{"prefix":"u/","allPartitions":true}"#,
             r#"{"prefix":"u/","now":900051}"#,
+            r#"{"subject":"bob","now":900051}"#,
         ] {
             assert_eq!(up_to(body), None, "{body}");
         }

@@ -146,7 +146,7 @@ impl Admitted<'_> {
         let requester = self.grant.requester();
         self.top.count(
             &requester.key,
-            requester.user_prefix(),
+            requester.user(),
             self.grant.bucket(),
             partition,
             access,

@@ -371,14 +371,13 @@ async fn sign_outs_change_nothing_in_the_control_plane_and_fill_no_more_than_the
     scene.service.control.change(limit).await.unwrap();
     let changes = scene.service.control.changes();
     let sign_out = async |key, user: usize| {
-        scene
-            .admit(
-                key,
-                "/app?revoke",
-                &json!({ "prefix": format!("{user:01000}/") }),
-            )
-            .await
-            .await
+        // Both kinds fill the one allowance.
+        let body = if user.is_multiple_of(2) {
+            json!({ "prefix": format!("{user:01000}/") })
+        } else {
+            json!({ "subject": format!("{user:0256}") })
+        };
+        scene.admit(key, "/app?revoke", &body).await.await
     };
     let mut users = 0;
     let refusal = loop {
@@ -386,15 +385,16 @@ async fn sign_outs_change_nothing_in_the_control_plane_and_fill_no_more_than_the
             Ok(_) => users += 1,
             Err(error) => break error,
         }
-        assert!(users < 1000, "a megabyte holds fewer");
+        assert!(users < 1500, "a megabyte holds fewer");
     };
     assert!(
-        users > 400 && refusal.code() == "QuotaExceeded",
+        users > 600 && refusal.code() == "QuotaExceeded",
         "{users}: {refusal}"
     );
-    sign_out(CALLER, 0)
-        .await
-        .expect("a prefix that has its item can be revoked again");
+    for user in [0, 1] {
+        let again = sign_out(CALLER, user).await;
+        again.expect("a user that has its item can be revoked again");
+    }
     sign_out(OWNER, users)
         .await
         .expect("each key has its own allowance");

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
-use troupe_base::ids::{PartitionKey, ShardIndex, SortKey};
+use troupe_base::ids::{ShardIndex, SortKey};
 use troupe_engine::Engine;
 use troupe_quorum::message::transaction::{
     Idempotency, ItemAction, ItemOperation, RequestOutcome, Transaction, TransactionBody,
@@ -100,7 +100,7 @@ pub(crate) fn partitions() -> impl Iterator<Item = &'static str> {
 
 /// All shards that get items.
 pub(crate) fn shards() -> BTreeSet<ShardIndex> {
-    let of_user = |user| Some(item_of_revocations(&(users::KEY, PartitionKey::new(user).ok()))?.0);
+    let of_user = |user| Some(item_of_revocations(&(users::KEY, users::named(user)))?.0);
     let revocations = users::USERS.into_iter().filter_map(of_user);
     let all = partitions().map(partition).chain(revocations);
     all.map(|it| it.shard()).collect()

@@ -6,11 +6,12 @@ use crate::run::Promise;
 use std::collections::BTreeMap;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CUT_OFF_AFTER_MS};
-use troupe_control::{KeyId, Revocation};
+use troupe_control::{KeyId, Revocation, User};
 use troupe_test_engines::BUCKET;
 
 pub(crate) const KEY: KeyId = KeyId::from_random([7; 12]);
-pub(super) const USERS: [&str; 2] = ["ann/", "bob/"];
+/// Ann is known by her prefix, and Bob by his subject.
+pub(super) const USERS: [&str; 2] = ["ann/", "bob"];
 
 #[derive(Default)]
 pub(super) struct Users {
@@ -23,6 +24,15 @@ struct SignOut {
     user: &'static str,
     up_to_ms: u64,
     acknowledged_ms: u64,
+}
+
+/// What a revocation of `user` names.
+pub(super) fn named(user: &str) -> User {
+    if user.ends_with('/') {
+        User::of_prefix(PartitionKey::new(user).ok())
+    } else {
+        User::Subject(user.parse().unwrap())
+    }
 }
 
 pub(super) async fn sign_out(client: &Client) -> Served {
@@ -44,7 +54,7 @@ pub(super) async fn sign_out(client: &Client) -> Served {
 
     let revocation = Revocation {
         key: KEY,
-        prefix: PartitionKey::new(user).ok(),
+        user: named(user),
         bucket: BUCKET,
         aliases: [].into(),
         date: engine.control.snapshot().clock_corrections.date(up_to_ms),
@@ -65,10 +75,12 @@ pub(super) async fn authenticate(client: &Client) -> Served {
     let Client { run, engine, .. } = client;
     let user = run.pick(&USERS);
     let now = engine.replicas.time().now().current()?;
-    let known = engine
-        .replicas
-        .revocations(KEY, PartitionKey::new(user).ok())
-        .await;
+    let (prefix, subject) = match named(user) {
+        User::AllPartitions => (None, None),
+        User::Prefix(prefix) => (Some(prefix), None),
+        User::Subject(subject) => (None, Some(subject)),
+    };
+    let known = engine.replicas.revocations(KEY, prefix, subject).await;
     let is_revoked = |issued_ms: u64| known.any(|it| issued_ms <= it.date.unix_ms);
     is_revoked(u64::MAX)?;
 
