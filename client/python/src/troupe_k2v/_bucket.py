@@ -19,6 +19,7 @@ from ._effects import Steps, Stream
 from ._errors import InvalidRequest, K2VError
 from ._items import Change, Item, PartitionInfo, Version, Write
 from ._paging import Pager
+from ._secrets import hiding_locals
 from ._signing import Credentials, derive
 from ._watch import follow
 
@@ -40,6 +41,7 @@ class Options(TypedDict, total=False):
 class BaseBucket:
     """What the blocking and the asynchronous bucket share."""
 
+    @hiding_locals
     def __init__(
         self,
         name: str,
@@ -71,12 +73,14 @@ class BaseBucket:
         self.name = self._caller.bucket
 
     @classmethod
+    @hiding_locals
     def from_url(cls, url: str, name: str | Omitted = OMITTED, **options: Unpack[Options]) -> Self:
         """The bucket `name`, or else that of `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET`. `k2vs://` is for TLS."""
         bucket, endpoints, key, region = _parse_url(arguments.check("url", url, str))
         return cls(bucket if name is OMITTED else name, endpoints, key, region, **options)
 
     @classmethod
+    @hiding_locals
     def from_env(cls, name: str | Omitted = OMITTED, **options: Unpack[Options]) -> Self:
         """The bucket `name`, or else that of `K2V_URL` or `K2V_BUCKET`, by the variables that `troupe dev` prints."""
         if url := _optional("K2V_URL"):
@@ -150,7 +154,8 @@ def write(self: BaseBucket, writes: Iterable[Write]) -> Steps[list[Version]]:
     The writes to one partition are stored together. If any has a condition, all must name the same partition, and
     `PreconditionFailed` means that none was stored.
     """
-    return self._caller.call(wire.batch_call(arguments.elements("writes", writes)), wire.versions)
+    entries = list(arguments.elements("writes", writes))
+    return self._caller.call(wire.batch_call(entries), lambda answer: wire.versions(answer, len(entries)))
 
 
 def read(self: BaseBucket, keys: Iterable[tuple[str, str]]) -> Steps[list[Item | None]]:

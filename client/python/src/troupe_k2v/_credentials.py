@@ -9,6 +9,7 @@ from . import _arguments as arguments
 from . import _limits as limits
 from ._effects import Ask, Pause, Steps
 from ._errors import Denied, InvalidRequest, Unavailable
+from ._secrets import hiding_locals
 from ._signals import reraise_if_from_handler
 from ._signing import Credentials
 
@@ -60,6 +61,7 @@ class CredentialSource:
         """Has the function asked again, because it may grant more by now. False if there is no function."""
         return self.renew(self.held)
 
+    @hiding_locals
     def _keep(self, result: object) -> Credentials:
         if inspect.iscoroutine(result):
             result.close()

@@ -193,7 +193,7 @@ def insert(
         return _write_with_token(self, sort_key, data, token, arguments.expiry(expires_in, expires_at))
     # A batch of one, because proxies repeat a PUT whose answer was lost.
     call = wire.batch_call([Write(self.key, sort_key, data, expires_in=expires_in, expires_at=expires_at)])
-    return self._caller.call(call, lambda answer: wire.versions(answer)[0])
+    return self._caller.call(call, lambda answer: wire.versions(answer, 1)[0])
 
 
 def create(

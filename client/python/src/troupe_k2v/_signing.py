@@ -13,12 +13,13 @@ from urllib.parse import quote
 from . import _arguments as arguments
 from ._errors import InvalidRequest
 from ._items import encode_text
+from ._secrets import hiding_locals
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 UNRESERVED = re.compile(r"[A-Za-z0-9_.~-]*")
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, init=False)
 class Credentials:
     """An access key. Temporary credentials also have a session token."""
 
@@ -26,10 +27,13 @@ class Credentials:
     secret_access_key: str = field(repr=False)
     session_token: str | None = field(default=None, repr=False)
 
-    def __post_init__(self) -> None:
-        optional = [] if self.session_token is None else ["session_token"]
-        for name in ["access_key_id", "secret_access_key", *optional]:
-            object.__setattr__(self, name, arguments.key(name, getattr(self, name)))
+    @hiding_locals
+    def __init__(self, access_key_id: str, secret_access_key: str, session_token: str | None = None) -> None:
+        given = {"access_key_id": access_key_id, "secret_access_key": secret_access_key}
+        if session_token is not None:
+            given["session_token"] = session_token
+        for name, text in given.items():
+            object.__setattr__(self, name, arguments.key(name, text))
         if "://" in self.access_key_id:
             raise InvalidRequest("access_key_id is a URL: pass that to `Bucket.from_url`")
 
@@ -49,6 +53,7 @@ class Signer:
     A `query_string` is the result of `canonical_query`.
     """
 
+    @hiding_locals
     def __init__(self, credentials: Credentials, region: str, unix_seconds: int, service: str = "k2v") -> None:
         self.credentials = credentials
         self.unix_seconds = unix_seconds
@@ -106,6 +111,7 @@ class Signer:
         return mac.hexdigest()
 
 
+@hiding_locals
 def derive(parent: Credentials, policy: Mapping[str, object]) -> Credentials:
     """The temporary credentials that `policy` describes."""
     if parent.session_token:

@@ -75,8 +75,9 @@ def version(answer: Answer) -> Version:
     return Version(answer.headers[TOKEN], answer.headers[ETAG])
 
 
-def versions(answer: Answer) -> list[Version]:
-    return [Version(entry["ct"], entry["etag"]) for entry in answer.json()]
+def versions(answer: Answer, count: int) -> list[Version]:
+    """Those of a batch of `count` writes."""
+    return [Version(entry["ct"], entry["etag"]) for _, entry in zip(range(count), answer.json(), strict=True)]
 
 
 def _siblings(

@@ -17,6 +17,7 @@ from .. import NEVER, Bucket, InvalidRequest, Item, K2VError, Op, Partition, Pre
 from .._arguments import OMITTED, ExpiresIn, Omitted, check
 from .._blocking import as_method
 from .._limits import VALUE_YEARS_MAX
+from .._secrets import hiding_locals
 from . import _in_thread
 from ._deadline import DEADLINE, with_deadline
 from ._namespace import Namespace, digest, sort_key
@@ -42,6 +43,7 @@ class TroupeCache(BaseCache):
     `LOCATION` is a name, or a connection URL.
     """
 
+    @hiding_locals
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
         self._url = None

@@ -73,7 +73,12 @@ class TroupeSaver(BaseCheckpointSaver[str]):
     @contextmanager
     def from_conn_string(cls, url: str, **options: Any) -> Iterator[Self]:
         """A saver in the bucket of a connection URL, which is closed after the block."""
-        with Bucket.from_url(url) as bucket:
+        try:
+            bucket = Bucket.from_url(url)
+        finally:
+            # An error reporter would record it with this frame.
+            del url
+        with bucket:
             yield cls(bucket, **options)
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:

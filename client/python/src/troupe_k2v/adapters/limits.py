@@ -18,6 +18,7 @@ from .. import Bucket, Item, K2VError, Op, PreconditionFailed, _asyncio, _blocki
 from .._arguments import OMITTED, Omitted, check
 from .._bucket import BaseBucket
 from .._effects import Steps
+from .._secrets import hiding_locals
 from ._deadline import DEADLINE, with_deadline
 from ._namespace import Namespace, digest, sort_key
 
@@ -32,6 +33,7 @@ class _WindowFull(Exception):
 class _Operations(TimestampedSlidingWindow):
     """What both storages share. Each strategy has its own items, so an application can change from one to another."""
 
+    @hiding_locals
     def __init__(
         self,
         uri: str = "troupe://",
