@@ -295,9 +295,10 @@ export class Caller {
           (isSkewed || ['RequestIdTooNew', 'RequestIdExpired'].includes(error.code))
         if (needsNewId) this.#identify(call)
 
-        attempts.fail(error, isRenewable || isSkewed || isAbroad || needsNewId, this.#knowsCluster)
+        const isCorrected = isRenewable || isSkewed || isAbroad || needsNewId
+        attempts.fail(error, isCorrected, this.#knowsCluster)
         const pauses = { ...BACKOFF_MS, longest: attempts.allow(BACKOFF_MS.longest) }
-        if (attempts.count % this.#endpoints.length === 0) {
+        if (!isCorrected && attempts.count % this.#endpoints.length === 0) {
           await backoff(attempts.count, pauses, call.signal)
         }
         await reenter()

@@ -33,3 +33,23 @@ export function endOfTurn() {
     port2.postMessage(null)
   })
 }
+
+/**
+ * Like `setTimeout`, but out of the reach of libraries that fake timers. It returns the function that
+ * cancels it. Most pages have no shared memory, and there it never fires.
+ */
+export function realTimer(callback, ms) {
+  if (!globalThis.SharedArrayBuffer || !Atomics.waitAsync || !globalThis.MessageChannel) {
+    return () => {}
+  }
+
+  // The wait itself would not keep a script from exiting, but an open port does.
+  const { port1 } = new MessageChannel()
+  port1.onmessage = () => {}
+  const cell = new Int32Array(new SharedArrayBuffer(4))
+  Atomics.waitAsync(cell, 0, 0, ms).value.then((outcome) => outcome === 'timed-out' && callback())
+  return () => {
+    port1.close()
+    Atomics.notify(cell, 0)
+  }
+}

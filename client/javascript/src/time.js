@@ -1,5 +1,7 @@
 // Times, pauses, and tasks that wait for each other.
 
+import { realTimer } from './runtime.js'
+
 /** The time of `performance.now` in so many seconds. */
 export function after(seconds) {
   return performance.now() + seconds * 1000
@@ -21,15 +23,18 @@ export function unixSeconds(time) {
   return time instanceof Date ? time.getTime() / 1000 : time
 }
 
+/** It also ends if an application's tests have faked the timers, so that their calls do not hang. */
 export function pause(ms, signal) {
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted()
     const end = () => {
       clearTimeout(timer)
+      cancelRealTimer()
       signal?.removeEventListener('abort', end)
       signal?.aborted ? reject(signal.reason) : resolve()
     }
     const timer = setTimeout(end, Math.max(0, ms))
+    const cancelRealTimer = realTimer(end, Math.max(1, ms))
     signal?.addEventListener('abort', end)
   })
 }

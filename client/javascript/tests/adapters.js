@@ -152,6 +152,19 @@ test('an older Keyv is told which store it needs', async () => {
   await assert.rejects(store.setMany([{ key: 'a', value: 'x', ttl: HOUR }]), /Keyv5Troupe/)
 })
 
+test('an older Keyv is listed through its store, as the guide shows', async () => {
+  const store = new Keyv5Troupe({ prefix: unique(), ...PATIENT })
+  const cache = new Keyv({ store, namespace: 'pages' })
+  await cache.set('a', { title: 'A' })
+
+  const listed = []
+  for await (const [stored] of store.iterator()) {
+    const key = stored.slice('pages:'.length)
+    listed.push([key, await cache.get(key)])
+  }
+  assert.deepEqual([cache.iterator, listed], [undefined, [['a', { title: 'A' }]]])
+})
+
 test("Keyv 6 sets and unsets a store's namespace, and lists only that one", async () => {
   const store = new KeyvTroupe({ prefix: unique(), ...PATIENT })
   for (const [namespace, key] of [[undefined, 'a'], ['first', 'b'], [undefined, 'a']]) {

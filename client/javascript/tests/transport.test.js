@@ -1,9 +1,11 @@
 // What each transport must do on real connections.
 
 import assert from 'node:assert/strict'
+import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import process from 'node:process'
 import { test } from 'node:test'
+import { promisify } from 'node:util'
 import { Worker } from 'node:worker_threads'
 import { gzipSync } from 'node:zlib'
 import { OutcomeUnknown, Unavailable } from 'troupe-k2v'
@@ -49,13 +51,11 @@ const CLOSING_SERVER = `
   server.listen(0, '127.0.0.1', () => parentPort.postMessage(server.address().port))
   parentPort.on('message', () => {
     server.closeAllConnections()
-    Atomics.store(closed, 0, 1)
+    Atomics.add(closed, 0, 1)
     Atomics.notify(closed, 0)
   })`
 
-test('a plain write avoids a connection that was closed while the program was busy', {
-  skip: USES_FETCH,
-}, async () => {
+test('a plain write avoids a connection that was closed while the program was busy', async () => {
   const closed = new Int32Array(new SharedArrayBuffer(4))
   const server = new Worker(CLOSING_SERVER, { eval: true, workerData: closed })
   try {
@@ -63,12 +63,51 @@ test('a plain write avoids a connection that was closed while the program was bu
     const items = bucketAt(port).partition('p')
     const connection = async () => (await items.insert('a', '1')).token
     const first = await connection()
-    assert.equal(await connection(), first)
+    if (!USES_FETCH) assert.equal(await connection(), first)
 
-    server.postMessage('close')
-    Atomics.wait(closed, 0, 0)
-    await connection()
+    for (let round = 0; round < 5; round++) {
+      server.postMessage('close')
+      Atomics.wait(closed, 0, round)
+      await connection()
+    }
   } finally {
     await server.terminate()
   }
+})
+
+// The timers are faked before the client is loaded, so it cannot have kept the real ones.
+const WITH_FAKE_TIMERS = `
+  import { mock } from 'node:test'
+  mock.timers.enable()
+  const { Bucket } = await import('troupe-k2v')
+  const items = new Bucket({ url: process.env.URL }).partition('p')
+  await items.update('a', () => '1')
+  await items.insert('a', '2')
+  await items.take({ wait: 600 })
+  console.log('done')
+  process.exit()`
+
+test('no pause hangs under fake timers', { skip: Boolean(globalThis.Deno) }, () => {
+  const answers = [
+    [403, { code: 'RequestTimeTooSkewed', serverTime: Date.now() / 1000 }],
+    [200, []],
+    [412, { code: 'PreconditionFailed' }],
+    [503, { code: 'ServiceUnavailable' }],
+    [200, []],
+    [200, [{}]],
+    [429, { code: 'SlowDown' }],
+    [200, [{}]],
+    [200, { items: [] }],
+    [200, { items: [{ sk: 'a', v: [''] }] }],
+  ]
+  const answer = (_, response) => {
+    const [status, body] = answers.shift()
+    response.writeHead(status, { ...ITEM_HEADERS, connection: 'close' }).end(JSON.stringify(body))
+  }
+  return serving(answer, async (port) => {
+    const env = { ...process.env, URL: `k2v://id:secret@127.0.0.1:${port}/b` }
+    const command = ['--input-type=module', '-e', WITH_FAKE_TIMERS]
+    const { stdout } = await promisify(execFile)('node', command, { env, timeout: 180_000 })
+    assert.deepEqual([stdout, answers], ['done\n', []])
+  })
 })

@@ -1,7 +1,8 @@
 // A request through `fetch`. See `Exchange` for what a transport does.
 
-import { READ } from '../call.js'
+import { isMovable, READ } from '../call.js'
 import { utf8 } from '../encoding.js'
+import { pause } from '../time.js'
 
 export class FetchTransport {
   /** `fetch` does not tell when it has connected. */
@@ -11,6 +12,13 @@ export class FetchTransport {
   #reader
 
   async send({ origin }, { method, body, safety }, target, signedHeaders) {
+    // A plain write is not repeated, so it must not meet a connection that was closed while the
+    // program was busy. Between two timers, a runtime looks at all connections. A browser has them
+    // in another process.
+    if (!isMovable({ safety }) && (globalThis.Deno || globalThis.process?.versions?.node)) {
+      await pause(1).then(() => pause(1))
+    }
+
     // `fetch` sets the host itself.
     const { host: _, ...headers } = signedHeaders
     const request = {
