@@ -289,8 +289,13 @@ impl Subscriber {
             // A poll has made its attempts already.
             let is_exhausted =
                 self.polled.is_some() || self.failures_in_a_row >= policy.attempts_max;
-            // At an address that has worked, a failure of TLS may be a captive portal.
-            let may_be_portal = self.is_established && matches!(error, Error::Tls { .. });
+            // At an address that has worked, a failure of TLS or an answer without events may be a
+            // captive portal.
+            let may_be_portal = self.is_established
+                && matches!(
+                    error,
+                    Error::Tls { .. } | Error::InvalidResponse(InvalidResponse::ContentType, _)
+                );
             let may_pass = error.is_transient() || may_be_portal;
             if !may_pass || (!self.is_established && is_exhausted) {
                 return Err(error);

@@ -288,3 +288,27 @@ impl HeldLock {
         self.time_left().saturating_sub(self.lock.lease / 3 * 2)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::K2vClient;
+
+    #[tokio::test(start_paused = true)]
+    async fn lease_ends_by_either_clock() {
+        let client = K2vClient::new("garage", "http://node", "id", "secret").unwrap();
+        let (monotonic, wall) = clocks();
+        let held = HeldLock {
+            lock: Lock::new(&client.bucket("b").partition("p"), "lock"),
+            etag: "e".into(),
+            fence: 1,
+            since: Some((monotonic, wall)),
+        };
+
+        let third = limits::LEASE / 3;
+        let after_suspension = (monotonic + third, wall + 2 * third);
+        let after_correction = (monotonic + third, wall - limits::LEASE);
+        assert_eq!(held.time_left_at(after_suspension), third);
+        assert_eq!(held.time_left_at(after_correction), 2 * third);
+    }
+}

@@ -15,7 +15,8 @@ use crate::write::Insert;
 use crate::{limits, op};
 use futures_util::stream::BoxStream;
 use http::Method;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// One partition of a bucket, whose items are named by their sort keys.
 ///

@@ -197,6 +197,9 @@ impl Queue {
         // jobs behind it.
         let mut stuck: Option<(String, Error)> = None;
         loop {
+            // A stop that has waited for a move comes before the next take.
+            drop(moving.lock().await);
+
             let wait = if stuck.is_some() {
                 Duration::ZERO
             } else {

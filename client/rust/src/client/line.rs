@@ -53,6 +53,11 @@ impl K2vClient {
 
             outage::copy_leaves()?;
             let chosen = client.endpoint_for(&call).await?;
+            if !call.safety.is_idempotent() {
+                // A plain write must not meet a connection that was closed while the program was
+                // busy. This lets the runtime look at its connections first.
+                tokio::task::yield_now().await;
+            }
             let answer = client
                 .attempt(chosen, &call, timeout, may_fail_over, failures)
                 .await;

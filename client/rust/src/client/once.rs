@@ -150,7 +150,10 @@ impl Copies {
             // At an address that has worked, this may be a captive portal.
             Error::Tls { .. } => elsewhere || self.was_any_sent || self.knows_cluster,
             // A proxy may have cut or replaced the body.
-            Error::InvalidResponse(InvalidResponse::Json(_), _) => true,
+            Error::InvalidResponse(
+                InvalidResponse::Json(_) | InvalidResponse::ResultCount { .. },
+                _,
+            ) => true,
             // The throttle has given up.
             Error::SlowDown(_) => false,
             error => error.is_transient(),

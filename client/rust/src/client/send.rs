@@ -122,7 +122,10 @@ impl K2vClient {
         let response = opened?;
         match content_type(response.headers()) {
             Some(EVENTS) => Ok(response),
-            Some(_) | None => Err(Error::Unsupported),
+            Some(_) | None => Err(Error::InvalidResponse(
+                InvalidResponse::ContentType,
+                request_id(response.headers()),
+            )),
         }
     }
 

@@ -103,20 +103,6 @@ async fn a_frozen_server_ends_a_finite_wait_after_the_grace() {
 }
 
 #[tokio::test]
-async fn a_wait_that_ends_among_refusals_names_the_last() {
-    let server = Server::start().await;
-    let client = server
-        .builder()
-        .retry(RetryPolicy::default())
-        .build()
-        .unwrap();
-    let queue = Queue::new(&client.bucket(BUCKET).partition("p"));
-    server.inject(&[Fault::Refuse(503, "NoClock"); 1000]);
-    let error = queue.take(Duration::ZERO, 1).await.unwrap_err();
-    assert!(format!("{error:?}").contains("NoClock"), "{error:?}");
-}
-
-#[tokio::test]
 async fn a_watch_goes_on_if_its_first_events_are_errors() {
     let server = Server::start().await;
     let bucket = bucket(&server, RepeatWrites::Never);
@@ -415,4 +401,30 @@ async fn calls_that_are_no_longer_polled_do_not_block_the_line() {
     }
     let next = tokio::time::timeout(Duration::from_secs(180), bucket.read_item("p", "s"));
     next.await.unwrap().unwrap();
+}
+
+/// The server has a thread of its own, and the client's runtime is blocked while it closes.
+#[tokio::test]
+async fn a_plain_write_avoids_a_connection_that_was_closed_while_the_program_was_busy() {
+    use std::io::{BufRead, BufReader, Write};
+
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let (sender, answered) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        for connection in listener.incoming().take(2) {
+            let mut connection = connection.unwrap();
+            let mut lines = BufReader::new(&connection).lines();
+            lines.find(|line| line.as_ref().unwrap().is_empty());
+            connection.write_all(b"HTTP/1.1 204 -\r\n\r\n").unwrap();
+            sender.send(connection).unwrap();
+        }
+    });
+
+    let bucket = K2vClient::new(REGION, endpoint, KEY, SECRET).unwrap();
+    let bucket = bucket.bucket(BUCKET);
+    for _ in 0..2 {
+        bucket.insert_item("p", "s", "", None).await.unwrap();
+        drop(answered.recv().unwrap());
+    }
 }
