@@ -36,7 +36,7 @@ python_client() {
     for page in README.md docs/tutorial.md docs/how-to/{clients,writes,patterns,offline}.md client/python/README.md; do
         try_examples "$page" py "$python"
     done
-    suites+=("$python -m unittest discover client/python/tests")
+    suites+=("$python -m unittest discover client/python/tests" "$python client/python/tests/scripted.py "{blocking,asyncio})
 }
 
 # Part of `clients`: adds to its $suites.
@@ -57,6 +57,11 @@ javascript_client() {
         "NODE_OPTIONS='--import ./$tests/with-fetch.js' node --test --test-reporter=dot $tests/*.test.js"
         "TROUPE_TEST_PIPELINED=1 node --test --test-reporter=dot $tests/behaviours.test.js"
     )
+    if node -e 'process.exit(process.getBuiltinModule ? 0 : 1)'; then
+        suites+=("node $tests/scripted.js")
+    else
+        skip "the scripted behaviours in JavaScript" "they need Node.js 20.16 or newer"
+    fi
     if provide esbuild; then
         # This fails if the client imports a module of Node.js.
         esbuild --bundle --platform=browser --outdir=bundled --log-level=warning node_modules/troupe-k2v/{*,adapters/*}.js
@@ -128,6 +133,19 @@ local_copies() {
 
 try_local_copies() { # JAVASCRIPT-PACKAGE NODES TRIAL...
     PYTHONPATH=$root/tests/clients/python_js:$root/client/python/src "$python" -B -m local_copy "$programs/troupe" "$@"
+}
+
+# In the long tier: the scripted behaviours of all clients, with more sequences of faults.
+scripted_clients() {
+    if ! provide nodejs || ! provide_python clients/python_js; then
+        skip "the wide sweeps of the clients" "Node.js or httptools cannot be installed here"
+        return
+    fi
+    export TROUPE_TEST_WIDE=1 PYTHONPATH=$root/client/python/src
+    "$python" -B client/python/tests/scripted.py blocking
+    "$python" -B client/python/tests/scripted.py asyncio
+    node client/javascript/tests/scripted.js
+    cargo test --workspace --test client -- --ignored scripted::
 }
 
 # The web console, over plain HTTP and in Chromium.

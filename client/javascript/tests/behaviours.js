@@ -710,6 +710,21 @@ const behaviours = {
     await fails(InvalidRequest, () => kv.revoke(key, { subject: bob }))
   },
 
+  async ended_credentials_are_renewed_by_their_function(fixture) {
+    const { kv, key } = fixture
+    let calls = 0
+    const credentials = () => {
+      if (++calls === 2) throw new Error('busy')
+      return kv.delegate({ expiresIn: 600, prefix: key })
+    }
+    const watch = fixture.open({ credentials }).watch([key])
+    while ((await next(watch)).kind !== 'ready');
+    await kv.revoke(key)
+    while ((await next(watch)).kind !== 'ready');
+    await watch.return()
+    equal(calls >= 3, true)
+  },
+
   async slow_down_is_awaited_at_the_same_node(fixture) {
     await (await fixture.behind('slow')).insert('a', '1')
     const slowed = fixture.open({ endpoints: await fixture.faulty(['slow', 'silent']) })

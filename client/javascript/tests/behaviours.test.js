@@ -106,7 +106,7 @@ test('a lone call goes into a pipeline only if the suite forces it', async () =>
   )
 })
 
-test("each incr counts once if a pipeline's answer is cut at any byte", {
+test('each incr counts once if a pipeline is cut', {
   skip: !IS_ALWAYS_PIPELINED,
 }, async () => {
   let nextLength = 0

@@ -254,24 +254,6 @@ test('a refusal of the whole request is that of each entry', async () => {
   }
 })
 
-test('a server or a proxy that takes no pipelines gets lone calls, and later another try', async () => {
-  let now = 0
-  performance.now = () => now
-  try {
-    for (const [status, code] of [[400, 'InvalidRequest'], [403, 'AccessDenied'], [404], [413]]) {
-      await withServer(refusing(status, { code }), async ({ items, pipelines }) => {
-        for (const expected of [1, 1, 2]) {
-          assert.deepEqual(await Promise.all([read(items, 'a'), write(items, 'b')]), ['a', 'b'])
-          assert.equal(pipelines.length, expected)
-          now += 6000
-        }
-      })
-    }
-  } finally {
-    delete performance.now
-  }
-})
-
 // The timers are faked before the client is loaded, so it cannot have kept the real ones.
 const SCRIPT = `
   import { mock } from 'node:test'

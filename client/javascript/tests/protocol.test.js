@@ -200,30 +200,6 @@ test('connection URLs are those of the vectors', async () => {
   }
 })
 
-test('frozen nodes end a finite wait after the grace', () =>
-  answeredBy(
-    (_, { signal }) =>
-      new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason))),
-    async (kv) => {
-      const waits = [
-        new Lock(kv.partition('p'), 'l').acquire({ wait: 0.1 }),
-        new Queue(kv.partition('p')).take({ wait: 0.1 }),
-      ]
-      await Promise.all(waits.map((wait) =>
-        assert.rejects(wait, { name: 'OutcomeUnknown', message: /within its wait/ })
-      ))
-    },
-  ))
-
-test('a wait that ends among refusals names the last', () =>
-  answeredBy(
-    () => Response.json({ code: 'ServiceUnavailable', message: 'no clock' }, { status: 503 }),
-    (kv) =>
-      assert.rejects(new Queue(kv.partition('p')).take({ wait: 0 }), {
-        message: /within its wait.*no clock/,
-      }),
-  ))
-
 test('a malformed answer is an error of the right class', () =>
   answeredBy(() => new Response('<html>'), async (kv) => {
     await assert.rejects(kv.partition('p').get('a'), Unavailable)
@@ -246,88 +222,6 @@ test('a useless Retry-After causes no busy loop, and overflows no timer', async 
   }
 })
 
-test('watches, takes and locks wait for longer than the deadline', async () => {
-  const headers = { 'content-type': 'text/event-stream' }
-  for (
-    const [body, call] of [
-      ['event: ready\ndata: {}\n\n', (items) => items.watch().next()],
-      ['{"items": [{"sk": "a", "v": [""]}]}', (items) => items.take({ wait: 600 })],
-      [
-        '{"results": [{"etag": "e", "existed": true}]}',
-        (items) => new Lock(items, 'a').hold(() => {}),
-      ],
-    ]
-  ) {
-    const hosts = []
-    const answer = (url) => {
-      if (isProbe(url)) return new Response('', { status: 503 })
-      return hosts.push(url.host) === 1 ? slowDown('1') : new Response(body, { headers })
-    }
-    await answeredBy(answer, (kv) => call(kv.partition('p')), { deadlineSeconds: 0.5 })
-    assert.deepEqual(hosts.slice(0, 2), ['one', 'one'])
-  }
-})
-
-test("a portal's certificate is outlasted once a node has answered", () => {
-  let attempts = 0
-  const answer = () => {
-    if (++attempts === 1 || attempts > 7) return Response.json({ results: [{ sum: 1 }] })
-    throw new TypeError('fetch failed', { cause: { code: 'ERR_TLS_CERT_ALTNAME_INVALID' } })
-  }
-  const addTwice = async (kv) => {
-    await kv.partition('p').incr('n')
-    assert.equal(await kv.partition('p').incr('n'), 1)
-  }
-  return answeredBy(answer, addTwice, { endpoints: 'https://a,https://b,https://c,https://d' })
-})
-
-/**
- * Makes an addition whose attempts get these refusals and then succeed. Returns its outcome, and
- * the id of each attempt.
- */
-async function addAfter(...refusals) {
-  let [ids, outcome] = [[], undefined]
-  const answer = (_, { body }) => {
-    const [status, code, headers] = refusals[ids.push(JSON.parse(body).id) - 1] ?? [200]
-    return Response.json({ code, results: [{ sum: 1 }] }, { status, headers })
-  }
-  await answeredBy(
-    answer,
-    async (kv) => (outcome = await kv.partition('p').incr('n').catch((error) => error.name)),
-  )
-  return { outcome, ids }
-}
-
-test('a request keeps its id, and is repeated more often than one without', async () => {
-  const { outcome, ids } = await addAfter([503, '', { 'x-troupe-applied': 'no' }], [500], [502], [
-    503,
-  ], [504])
-  assert.deepEqual([outcome, ids], [1, Array(6).fill(ids[0])])
-})
-
-test("an id of the wrong time is replaced by one of the node's time", async () => {
-  const { outcome, ids } = await addAfter([409, 'RequestIdExpired', {
-    date: new Date(4e12).toUTCString(),
-  }])
-  assert.deepEqual([outcome, Math.round(parseInt(ids[1]) / 1e7)], [1, 4e5])
-})
-
-test('only a recorded refusal settles a request that may have been applied', async () => {
-  for (
-    const [status, code, expected] of [
-      [409, 'RequestIdExpired', 'OutcomeUnknown'],
-      [400, 'RequestIdTooNew', 'OutcomeUnknown'],
-      [507, 'InsufficientStorage', 'OutcomeUnknown'],
-      [413, undefined, 'OutcomeUnknown'],
-      [413, 'EntityTooLarge', 'OutcomeUnknown'],
-      [403, 'QuotaExceeded', 'Denied'],
-      [412, 'PreconditionFailed', 'PreconditionFailed'],
-    ]
-  ) {
-    assert.equal((await addAfter([502], [status, code])).outcome, expected, code)
-  }
-})
-
 test('a holder that is cut off or stalls learns by its own clock that the lock is lost', async () => {
   const answer = (_, { body }) => {
     const isClaim = body.includes('absent')
@@ -343,56 +237,6 @@ test('a holder that is cut off or stalls learns by its own clock that the lock i
       await assert.rejects(new Lock(kv.partition('p'), 'a', { lease: 0.5 }).hold(work), LockLost)
     }
   })
-})
-
-test('a release that is refused after the lease does not spoil work that ended within it', () => {
-  const answer = (_, { body }) => {
-    if (!body.includes('delete')) return Response.json({ results: [{ etag: '"e"', revision: 1 }] })
-    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 3100)
-    const failed = [{ pk: 'p', sk: 'a', ct: 't', etag: '"other"', reason: 'condition' }]
-    return Response.json({ code: 'PreconditionFailed', message: '', failed }, { status: 412 })
-  }
-  return answeredBy(answer, async (kv) => {
-    assert.equal(await new Lock(kv.partition('p'), 'a', { lease: 3 }).hold(() => 'done'), 'done')
-  })
-})
-
-test('a lost lock has the refusal of its renewal as its cause', async () => {
-  const refusal = { status: 429, headers: { 'retry-after': '3600' } }
-  const answer = (_, { body }) =>
-    Response.json(
-      { results: [{ etag: '"e"', revision: 1 }] },
-      body.includes('absent') ? {} : refusal,
-    )
-  const work = ({ signal }) =>
-    signal.aborted || new Promise((resolve) => signal.addEventListener('abort', resolve))
-  await answeredBy(
-    answer,
-    (kv) =>
-      assert.rejects(
-        new Lock(kv.partition('p'), 'a', { lease: 5 }).hold(work),
-        ({ cause }) => cause.status === 429,
-      ),
-  )
-})
-
-test('a waiting lock outlasts a restart of all nodes', async () => {
-  let attempts = 0
-  const answer = () => {
-    if (++attempts === 1) {
-      return Response.json({
-        code: 'PreconditionFailed',
-        failed: [{ sk: 'a', ct: 't', reason: 'condition' }],
-      }, { status: 412 })
-    }
-    if (attempts <= 11) throw new TypeError('fetch failed', { cause: { syscall: 'connect' } })
-    return Response.json({ results: [{ etag: '"e"', existed: true, revision: 7 }] })
-  }
-  await answeredBy(
-    answer,
-    async (kv) =>
-      assert.equal(await new Lock(kv.partition('p'), 'a').hold(({ fence }) => fence), 7),
-  )
 })
 
 test('a listing asks for less after an answer that is too large', () => {
@@ -426,59 +270,6 @@ test('a watch resumes from the last complete event', () => {
     assert.deepEqual((await watch.next()).value, { kind: 'cursor', cursor: '2' })
     await assert.rejects(watch.next(), Denied)
     assert.deepEqual(resumed, [['one', '0'], ['two', '2']])
-  })
-})
-
-test('a wait whose credentials end asks only for its rest', () => {
-  const asked = []
-  const answer = async (url) => {
-    if (isProbe(url)) return new Response('[]')
-    if (asked.push(Number(url.searchParams.get('timeout'))) > 1) {
-      return new Response('["eA=="]', ITEM)
-    }
-    await new Promise((resolve) => setTimeout(resolve, 2100))
-    return new Response('{"code": "ExpiredToken"}', { status: 403 })
-  }
-  return answeredBy(answer, async (kv) => {
-    assert.equal((await kv.partition('p').poll('a', 't', { timeoutSeconds: 20 })).text(), 'x')
-    assert.ok(asked[1] < asked[0], `${asked}`)
-  }, { credentials: () => KEY })
-})
-
-test('a take that broke off outlasts many credentials until its deadline', async () => {
-  const bodies = []
-  const real = performance.now.bind(performance)
-  let waitedMs = 0
-  let issued = 0
-  const answer = (url, { body }) => {
-    if (isProbe(url)) return new Response('[]')
-    if (bodies.push(body) === 1) throw new TypeError('terminated')
-    waitedMs += 3000
-    return bodies.length === 9 && body.includes('served')
-      ? new Response('{"items": [{"sk": "a", "v": ["eA=="]}]}')
-      : new Response('{"code": "ExpiredToken"}', { status: 403 })
-  }
-  performance.now = () => real() + waitedMs
-  await answeredBy(answer, async (kv) => {
-    assert.equal((await kv.partition('p').take({ prefix: 'served', wait: 30 })).length, 1)
-    assert.deepEqual([new Set(bodies).size, issued], [1, 8])
-
-    bodies.length = 0
-    await assert.rejects(kv.partition('p').take({ wait: 30 }), OutcomeUnknown)
-  }, { credentials: () => (issued++, { ...KEY }) }).finally(() => delete performance.now)
-})
-
-test('expired credentials are renewed by their function', () => {
-  let issued = 0
-  const expired = () => new Response('{"code": "ExpiredToken"}', { status: 403 })
-  const answer = (
-    _,
-    { headers },
-  ) => (headers['x-amz-security-token'] === '1' ? expired() : new Response('["eA=="]', ITEM))
-  const read = async (kv) =>
-    assert.deepEqual([(await kv.partition('p').get('a')).text(), issued], ['x', 2])
-  return answeredBy(answer, (kv) => read(kv).then(() => read(kv)), {
-    credentials: () => ({ ...KEY, sessionToken: `${++issued}` }),
   })
 })
 

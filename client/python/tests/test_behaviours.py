@@ -991,17 +991,6 @@ class WaitingBehaviours(Behaviours):
         queue.put("later", delay=0.2)
         self.assertEqual([job.attempts for job in queue.take(wait=60)], [1])
 
-    def test_sigterm_ends_a_worker_whose_take_cannot_be_closed(self) -> None:
-        port = (endpoint := control("/endpoint/freeze")).rpartition(":")[2]
-        program = WORKER.replace("STOP_GRACE = 300", "STOP_GRACE = 0.2")
-        command = [sys.executable, "-c", program, self.key, str(self.is_asyncio)]
-        with subprocess.Popen(command, stderr=subprocess.PIPE, env=os.environ | {"K2V_ENDPOINT": endpoint}) as worker:
-            while control(f"/writes/{port}") == "0":
-                time.sleep(0.05)
-            worker.terminate()
-            self.assertIn(b"may lose an attempt", worker.communicate(timeout=180)[1])
-        self.assertEqual(worker.returncode, -signal.SIGTERM)
-
     def test_sigterm_ends_the_loop_of_an_idle_worker_that_survives_it(self) -> None:
         program = f"{SURVIVED_SIGTERM}{WORKER}print('ended')"
         command = [sys.executable, "-c", program, self.key, str(self.is_asyncio)]
@@ -1184,19 +1173,6 @@ class Phase1Asyncio(WaitingBehaviours):
         asyncio.run(claim_behind_a_call())
         self.assertEqual(list(self.items.keys()), ["gated"])
 
-    @mock.patch.multiple("troupe_k2v._limits", CALLS_MAX=1, POLL_REQUEST_MAX=600)
-    def test_waiter_for_a_lock_holds_no_place_in_line(self) -> None:
-        async def read_beside_a_waiter() -> None:
-            async with AsyncBucket(self.kv.name, ENDPOINTS[1], KEY) as kv, asyncio.timeout(180):
-                lock = k2v.AsyncLock(kv[self.key], "lock", lease=600)
-                async with lock.hold():
-                    waiter = asyncio.create_task(lock.acquire())
-                    await asyncio.sleep(0)
-                    await kv[self.key].get("a")
-                self.assertTrue(await waiter)
-
-        asyncio.run(read_beside_a_waiter())
-
 
 class Phase1Pipelined(Phase1Asyncio):
     is_pipelined = True
@@ -1221,7 +1197,7 @@ class Phase1Pipelines(ClusterTest):
         endpoint = control(f"/endpoint/{script}")
         return cast(Awaiting, self.open([endpoint], **options))._inner, endpoint.rpartition(":")[2]
 
-    def test_each_entry_has_its_own_outcome(self) -> None:
+    def test_pipelined_calls_have_their_own_outcomes(self) -> None:
         large = bytes(1 << 20)
         self.items.set_many({"a": "1", "large": large})
         kv, port = self.through("pass", key=self.kv.delegate(expires_in=600, prefix=self.key, write=True))
@@ -1237,7 +1213,7 @@ class Phase1Pipelines(ClusterTest):
         self.assertEqual(control(f"/pipelines/{port}"), "1")
 
     @mock.patch("random.random", lambda: 0)
-    def test_an_answer_that_is_cut_counts_each_addition_once(self) -> None:
+    def test_each_incr_counts_once_if_a_pipeline_is_cut(self) -> None:
         kv, port = self.through("pass")
         repeated: list[int] = []
         while 0 not in repeated:
@@ -1248,19 +1224,6 @@ class Phase1Pipelines(ClusterTest):
             repeated.append(int(control(f"/writes/{port}")) - before - 2)
             self.assertEqual(sums, [len(repeated), -len(repeated)])
         self.assertLessEqual({0, 1, 2}, set(repeated))
-
-    @mock.patch("troupe_k2v._limits.PIPELINE_REFUSAL_PAUSE", 600)
-    def test_calls_go_on_alone_where_pipelines_are_refused(self) -> None:
-        for script in ("old+", "large+", "deny", "missing"):
-            kv, port = self.through(script)
-            for sums in ([1, 2], [3, 4]):
-                self.assertCountEqual(at_once(kv[self.key].incr(script), kv[self.key].incr(script)), sums)
-            self.assertEqual(control(f"/pipelines/{port}"), "1")
-
-    def test_entries_leave_a_frozen_node(self) -> None:
-        endpoints = [control("/endpoint/freeze"), ENDPOINTS[2]]
-        items = cast(Awaiting, self.open(endpoints, timeout=3600, deadline=600))._inner[self.key]
-        self.assertCountEqual(at_once(*(items.incr("n") for _ in range(8))), range(1, 9))
 
 
 class Phase2Kill(ClusterTest):

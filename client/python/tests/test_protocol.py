@@ -42,6 +42,44 @@ class Secrets(unittest.TestCase):
             k2v.Credentials("k2v://id:hush@host/b", "x")
         self.assertNotIn("hush", str(caught.exception))
 
+    def test_no_frame_of_an_error_has_a_secret_among_its_variables(self) -> None:
+        url: Any = "k2v://id:hush@host/b"
+        wrong: Any = {"secret": "hush"}
+
+        def from_env(**variables: str) -> None:
+            with mock.patch.dict(os.environ, variables, clear=True):
+                k2v.Bucket.from_env()
+
+        mistakes: list[Callable[[], object]] = [
+            lambda: from_env(K2V_URL=f"{url}?unknown=1"),
+            lambda: from_env(K2V_URL=url, K2V_BUCKET="another"),
+            lambda: from_env(K2V_URL=url, K2V_ENDPOINT="http://another"),
+            lambda: from_env(K2V_URL=url.removesuffix("/b")),
+            lambda: from_env(K2V_ENDPOINT="http://host", AWS_ACCESS_KEY_ID=url, AWS_SECRET_ACCESS_KEY="hush"),
+            lambda: k2v.Bucket.from_url(url, timeout=-1),
+            lambda: k2v.AsyncBucket.from_url(url=url, **wrong),
+            lambda: k2v.Bucket(url, "http://host", KEY),
+            lambda: k2v.Bucket("b", url, KEY),
+            lambda: k2v.Bucket("b", "http://id:hush@host:port", KEY),
+            lambda: k2v.Bucket("b", "http://host", wrong),
+            lambda: k2v.Bucket("b", "http://host", lambda: wrong)["p"].presign("a"),
+            lambda: k2v.Bucket("b", "http://host", k2v.Credentials("id", "hush\ud800"))["p"].get("a"),
+            lambda: k2v.Credentials("", "hush"),
+        ]
+        for index, mistake in enumerate(mistakes):
+            # Not `assertRaises`, which clears the frames.
+            try:
+                mistake()
+            except (k2v.K2VError, TypeError) as caught:
+                error: BaseException | None = caught
+            else:
+                self.fail(f"mistake {index} is accepted")
+            while error:
+                frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+                variables = [frame.f_locals for frame in frames if frame.f_code.co_filename != __file__]
+                self.assertNotIn("hush", f"{error} {variables}", index)
+                error = error.__context__
+
 
 class Protocol(unittest.TestCase):
     def serve(self, answer: Callable[[bytes], Iterable[bytes]], tls: ssl.SSLContext | None = None) -> str:
@@ -67,21 +105,6 @@ class Protocol(unittest.TestCase):
 
     def answered_by(self, answer: Callable[[bytes], Iterable[bytes]]) -> k2v.Partition:
         return self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", KEY, deadline=0.5))["p"]
-
-    def test_one_call_corrects_both_its_clock_and_its_credentials(self) -> None:
-        refusals = [
-            {"code": "RequestTimeTooSkewed", "message": "", "serverTime": int(time.time())},
-            {"code": "ExpiredToken", "message": ""},
-        ]
-        head = b"HTTP/1.1 403 Forbidden\r\nconnection: close\r\n\r\n"
-
-        def answer(_: bytes) -> list[bytes]:
-            return [head, json.dumps(refusals.pop(0)).encode()] if refusals else [OK, EMPTY_TAKE]
-
-        credentials = mock.Mock(return_value=KEY)
-        with k2v.Bucket("b", f"http://{self.serve(answer)}", credentials) as bucket:
-            self.assertEqual(bucket["p"].take(), [])
-        self.assertEqual(credentials.call_count, 2)
 
     def test_signatures_are_those_of_the_vectors(self) -> None:
         # K2V does not normalise paths, and always signs the session token.
@@ -145,124 +168,12 @@ class Protocol(unittest.TestCase):
                 self.assertRaises(error, kv["p"].incr, "n")
             self.assertEqual((node.call_count, len({call.args for call in node.call_args_list})), (2, ids))
 
-    def test_a_body_that_is_too_large_for_a_repetition_leaves_the_outcome_unknown(self) -> None:
-        too_large = [b'HTTP/1.1 413 No\r\n\r\n{"code": "EntityTooLarge", "message": ""}']
-        node = mock.Mock(side_effect=[too_large, [b""], too_large])
-        with k2v.Bucket("b", f"http://{self.serve(node)}", KEY) as kv:
-            self.assertRaises(k2v.InvalidRequest, kv["p"].incr, "n")
-            self.assertRaises(k2v.OutcomeUnknown, kv["p"].incr, "n")
-
-    def test_a_waiting_lock_outlasts_a_restart_of_the_only_node(self) -> None:
-        failed = b'{"code": "", "message": "", "failed": [{"pk": "p", "sk": "a", "ct": "t", "etag": "e"}]}'
-        claimed = b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}'
-        address = self.serve(mock.Mock(side_effect=[[b"HTTP/1.1 412 Failed\r\n\r\n", failed], [OK, claimed]]))
-        connect, attempts = socket.socket.connect, itertools.count()
-
-        def restarting(tcp: socket.socket, target: tuple[str, int]) -> None:
-            if 0 < next(attempts) < 20:
-                raise ConnectionRefusedError
-            connect(tcp, target)
-
-        kv = self.enterContext(k2v.Bucket("b", f"http://{address}", KEY))
-        with mock.patch.object(socket.socket, "connect", restarting), mock.patch("random.random", lambda: 0):
-            lease = k2v.Lock(kv["p"], "a").acquire()
-        self.assertEqual(lease and lease.fence, 7)
-
-    def test_a_lost_lock_has_the_refusal_of_its_renewal_as_its_cause(self) -> None:
-        claimed = [OK, b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}']
-        slowed = [b"HTTP/1.1 429 Slow\r\nretry-after: 3600\r\n\r\n"]
-        address = self.serve(lambda body: claimed if b"absent" in body else slowed)
-        kv = self.enterContext(k2v.Bucket("b", f"http://{address}", KEY))
-        with self.assertRaises(k2v.LockLost) as loss, k2v.Lock(kv["p"], "a", lease=5).hold() as lease:
-            while lease.is_held:
-                time.sleep(0.1)
-        self.assertIsInstance(loss.exception.__cause__, k2v.SlowDown)
-
-    def test_work_that_ends_within_its_lease_has_not_lost_it_although_a_renewal_outlasts_both(self) -> None:
-        renewing = threading.Event()
-
-        def answer(body: bytes) -> list[bytes]:
-            if b"absent" in body:
-                return [OK, b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}']
-            if b"touch" in body:
-                renewing.set()
-                return [b"HTTP/1.1 503 Unavailable\r\nconnection: close\r\n\r\n"]
-            return [b'HTTP/1.1 412 No\r\nconnection: close\r\n\r\n{"code": "PreconditionFailed", "message": ""}']
-
-        kv = self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", KEY))
-        is_reported = False
-        try:
-            with k2v.Lock(kv["p"], "a", lease=4).hold() as lease:
-                renewing.wait(4)
-                is_lost = not lease.is_held
-        except k2v.LockLost:
-            is_reported = True
-        self.assertEqual(is_reported, is_lost)
-
-    def test_a_wait_outlasts_many_credentials_and_asks_only_for_its_rest(self) -> None:
-        asked = []
-        expired = b'HTTP/1.1 403 Forbidden\r\nconnection: close\r\n\r\n{"code": "ExpiredToken", "message": ""}'
-
-        def answer(body: bytes) -> list[bytes]:
-            asked.append(json.loads(body).get("wait", 0))
-            time.sleep(0.05)
-            return [expired] if len(asked) <= 3 else [OK, b'\r\n{"items": [{"sk": "a", "v": ["eA=="]}]}']
-
-        credentials = mock.Mock(return_value=KEY)
-        kv = self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", credentials))
-        with mock.patch("troupe_k2v._limits.WAITED_MIN", 0.05):
-            self.assertEqual(len(kv["p"].take(wait=30)), 1)
-        self.assertEqual((asked, credentials.call_count), (sorted(set(asked), reverse=True), 4))
-
-    @mock.patch("troupe_k2v._limits.WAITED_MIN", 0.05)
-    def test_a_take_that_broke_off_outlasts_many_credentials_until_its_deadline(self) -> None:
-        bodies: list[bytes] = []
-        expired = b'HTTP/1.1 403 Forbidden\r\nconnection: close\r\n\r\n{"code": "ExpiredToken", "message": ""}'
-
-        def answer(body: bytes) -> list[bytes]:
-            bodies.append(body)
-            if len(bodies) == 1:
-                return []
-            time.sleep(0.05)
-            is_served = len(bodies) == 9 and b"served" in body
-            return [OK, b'\r\n{"items": [{"sk": "a", "v": ["eA=="]}]}'] if is_served else [expired]
-
-        endpoint = f"http://{self.serve(answer)}"
-        credentials = mock.Mock(side_effect=lambda: k2v.Credentials("id", "secret"))
-        kv = self.enterContext(k2v.Bucket("b", endpoint, credentials))
-        self.assertEqual(len(kv["p"].take(prefix="served", wait=30)), 1)
-        self.assertEqual((len(set(bodies)), credentials.call_count), (1, 8))
-
-        bodies.clear()
-        hasty = self.enterContext(k2v.Bucket("b", endpoint, credentials, deadline=0.5))
-        with self.assertRaises(k2v.OutcomeUnknown):
-            hasty["p"].take(wait=0.5)
-
-    def test_a_lease_ends_while_the_machine_is_suspended(self) -> None:
-        node = mock.Mock(return_value=[OK, b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}'])
-        lease = k2v.Lock(self.answered_by(node), "a", lease=600).acquire()
-        assert lease is not None
-        self.assertTrue(lease.is_held)
-        with mock.patch("time.time", return_value=time.time() + 600):
-            self.assertFalse(lease.is_held)
-
     def test_a_useless_retry_after_causes_no_busy_loop_and_no_endless_pause(self) -> None:
         for header, seconds in ((b"", 1), (b"0", 1), (b"-5", 1), (b"nan", 1), (b"7", 7), (b"9" * 5000, 3600)):
             node = mock.Mock(return_value=[b"HTTP/1.1 429 Slow\r\nretry-after: %b\r\n\r\n" % header])
             with self.assertRaises(k2v.SlowDown) as refusal:
                 self.answered_by(node).get("a")
             self.assertEqual((refusal.exception.retry_after, node.call_count), (seconds, 1))
-
-    def test_watches_takes_and_locks_wait_for_longer_than_the_deadline(self) -> None:
-        def slowed(answer: bytes) -> k2v.Partition:
-            node = mock.Mock(side_effect=[[b"HTTP/1.1 429 Slow\r\nretry-after: 90\r\n\r\n"], [OK, answer]])
-            return self.enterContext(k2v.Bucket("b", f"http://{self.serve(node)}", KEY))["p"]
-
-        with mock.patch("time.sleep") as sleep:
-            next(slowed(b"content-type: text/event-stream\r\n\r\nevent: ready\ndata: {}\n\n").watch())
-            slowed(b'\r\n{"items": [{"sk": "a", "v": [""]}]}').take(wait=600)
-            k2v.Lock(slowed(b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}'), "a").acquire()
-        self.assertEqual([int(call.args[0]) for call in sleep.call_args_list], [90] * 3)
 
     def test_a_listing_asks_for_less_after_an_answer_that_is_too_large(self) -> None:
         def answer(body: bytes) -> Iterable[bytes]:
@@ -389,44 +300,6 @@ class Protocol(unittest.TestCase):
             self.enterContext(mock.patch.object(socket.socket, "connect", unless_dead))
             self.assertEqual([items.take(), items.take(), items.take()], [[], [], []])
         self.assertEqual(lost, [0.25])
-
-    @mock.patch("troupe_k2v._limits.WAIT_GRACE", 0.1)
-    def test_frozen_nodes_end_a_finite_wait_after_the_grace(self) -> None:
-        listeners = [self.enterContext(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
-        endpoints = [f"http://127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
-        # Of several endpoints, each gets a probe before it gets the write.
-        for used, error in ((endpoints, k2v.Unavailable), (endpoints[:1], k2v.OutcomeUnknown)):
-            items = self.enterContext(k2v.Bucket("b", used, KEY))["p"]
-            for wait in (k2v.Lock(items, "l").acquire, k2v.Queue(items).take):
-                self.assertRaisesRegex(error, "within its wait", wait, wait=1)
-
-    @mock.patch("troupe_k2v._limits.WAIT_GRACE", 2)
-    def test_a_wait_whose_writes_were_all_refused_is_unavailable(self) -> None:
-        refusal = b"HTTP/1.1 503 No\r\nconnection: close\r\nx-troupe-applied: no\r\n\r\n"
-        items = self.enterContext(k2v.Bucket("b", f"http://{self.serve(lambda _: [refusal])}", KEY))["p"]
-        # The wait ends in the first pause.
-        with mock.patch("random.random", lambda: 1000):
-            self.assertRaisesRegex(k2v.Unavailable, "within its wait", k2v.Lock(items, "l").acquire, wait=0)
-
-    @mock.patch("troupe_k2v._limits.WAIT_GRACE", 2)
-    def test_a_wait_that_ends_among_refusals_names_the_last(self) -> None:
-        refusal = b'HTTP/1.1 503 No\r\nconnection: close\r\n\r\n{"code": "ServiceUnavailable", "message": "no clock"}'
-        items = self.enterContext(k2v.Bucket("b", f"http://{self.serve(lambda _: [refusal])}", KEY))["p"]
-        self.assertRaisesRegex(k2v.OutcomeUnknown, "within its wait.*no clock", k2v.Queue(items).take, wait=0)
-
-    @mock.patch("troupe_k2v._limits.WAIT_GRACE", 4)
-    def test_a_wait_that_ends_within_a_request_names_the_refusal_before_it(self) -> None:
-        refusal = b'HTTP/1.1 503 No\r\nconnection: close\r\n\r\n{"code": "ServiceUnavailable", "message": "no clock"}'
-        requests, is_over = itertools.count(), threading.Event()
-
-        def refuse_and_then_hang(_: bytes) -> list[bytes]:
-            if next(requests) > 0:
-                is_over.wait()
-            return [refusal]
-
-        items = self.enterContext(k2v.Bucket("b", f"http://{self.serve(refuse_and_then_hang)}", KEY))["p"]
-        self.addCleanup(is_over.set)
-        self.assertRaisesRegex(k2v.OutcomeUnknown, "within its wait.*no clock", k2v.Queue(items).take, wait=0)
 
     def test_a_missing_variable_is_named(self) -> None:
         with mock.patch.dict(os.environ, {"K2V_URL": "", "K2V_ENDPOINT": " "}):

@@ -1,61 +1,186 @@
-//! Every client's suite has a test for each behaviour of `tests/vectors/behaviours.md`.
+//! The tests of the clients are those that `tests/vectors/behaviours.md` lists. A client lacks one
+//! only for a reason that the page gives.
 
 use crate::source::Source;
 
 const PAGE: &str = "tests/vectors/behaviours.md";
 
-/// Each client's suite, and what precedes the name of a test in it.
-const SUITES: &[(&str, &str)] = &[
-    ("tests/rust_client/behaviours.rs", "fn "),
-    ("client/python/tests/test_behaviours.py", "def test_"),
-    ("client/javascript/tests/behaviours.js", "async "),
+/// The tests of one language, or those that are written once for all.
+struct Suite {
+    /// As the page names the client that lacks a behaviour.
+    client: &'static str,
+    /// The headings under which its tests are listed.
+    sections: &'static [&'static str],
+    files: &'static [TestFile],
+}
+
+struct TestFile {
+    path: &'static str,
+    /// What precedes the name of a test on its line.
+    opening: &'static str,
+    /// What tells a test from another function, further on in that line.
+    mark: &'static str,
+}
+
+const fn file(path: &'static str, opening: &'static str, mark: &'static str) -> TestFile {
+    TestFile {
+        path,
+        opening,
+        mark,
+    }
+}
+
+const ON_A_CLUSTER: &[&str] = &["The behaviours", "Behaviours that some clients lack"];
+const SCRIPTED_MARK: &str = "(client: Client) -> None";
+
+const SUITES: &[Suite] = &[
+    Suite {
+        client: "Python",
+        sections: ON_A_CLUSTER,
+        files: &[file(
+            "client/python/tests/test_behaviours.py",
+            "def test_",
+            "",
+        )],
+    },
+    Suite {
+        client: "JavaScript",
+        sections: ON_A_CLUSTER,
+        files: &[
+            file("client/javascript/tests/behaviours.js", "async ", "_"),
+            file("client/javascript/tests/behaviours.test.js", "test(", ""),
+        ],
+    },
+    Suite {
+        client: "Rust",
+        sections: ON_A_CLUSTER,
+        files: &[file("tests/rust_client/behaviours.rs", "async fn ", "")],
+    },
+    Suite {
+        client: "the scripted nodes",
+        sections: &["Scripted behaviours"],
+        files: &[
+            file(
+                "tests/clients/python_js/scripted/stories.py",
+                "def ",
+                SCRIPTED_MARK,
+            ),
+            file(
+                "tests/clients/python_js/scripted/sweeps.py",
+                "def ",
+                SCRIPTED_MARK,
+            ),
+        ],
+    },
 ];
 
 pub(crate) fn rule(sources: &[Source]) -> Vec<String> {
+    SUITES
+        .iter()
+        .flat_map(|suite| check(suite, sources))
+        .collect()
+}
+
+fn check(suite: &Suite, sources: &[Source]) -> Vec<String> {
     let text = |path: &str| {
         sources
             .iter()
             .find(|source| source.path == path)
             .map_or("", |source| &source.text)
     };
-    let list = text(PAGE)
-        .split_once("\n## The behaviours\n")
-        .map_or("", |(_, list)| list);
-    let names: Vec<&str> = list
-        .lines()
-        .filter_map(|row| row.strip_prefix("| `")?.split('`').next())
+    let rows: Vec<_> = suite
+        .sections
+        .iter()
+        .flat_map(|heading| rows(text(PAGE), heading))
         .collect();
-    if names.is_empty() {
-        return vec![format!("{PAGE} lists no behaviours")];
+    let client = suite.client;
+    if rows.is_empty() {
+        return vec![format!("{PAGE} lists no behaviours for {client}")];
     }
+    let tests: Vec<_> = suite
+        .files
+        .iter()
+        .flat_map(|file| tests(text(file.path), file))
+        .collect();
+
     let mut complaints = Vec::new();
-    for (path, keyword) in SUITES {
-        let missing = names
-            .iter()
-            .filter(|name| !text(path).contains(&format!("{keyword}{name}(")));
-        complaints
-            .extend(missing.map(|name| format!("{path}: no test `{name}`, which {PAGE} lists")));
+    for (name, not_for) in &rows {
+        let (lacking, reason) = not_for.split_once(':').unwrap_or((not_for, ""));
+        let has_test = tests.iter().any(|test| test == name);
+        if !lacking.is_empty() && reason.is_empty() {
+            complaints.push(format!("{PAGE}: say why `{name}` is not for {lacking}"));
+        } else if !has_test && !lacking.contains(client) {
+            complaints.push(format!("{PAGE}: there is no test `{name}` for {client}"));
+        }
     }
+
+    // Rust's behaviours cannot be told from its other functions.
+    let unlisted = tests
+        .iter()
+        .filter(|test| client != "Rust" && rows.iter().all(|(name, _)| name != test));
+    complaints.extend(unlisted.map(|name| format!("{PAGE}: list the test `{name}` of {client}")));
     complaints
 }
 
+/// The name of each behaviour under a heading, and its cell "not for".
+fn rows<'a>(page: &'a str, heading: &str) -> Vec<(&'a str, &'a str)> {
+    let section = page
+        .split("\n## ")
+        .find(|section| section.lines().next() == Some(heading));
+    let row = |line: &'a str| {
+        let (name, cells) = line.strip_prefix("| `")?.split_once('`')?;
+        Some((name, cells.split('|').nth(2).unwrap_or_default().trim()))
+    };
+    section
+        .unwrap_or_default()
+        .lines()
+        .filter_map(row)
+        .collect()
+}
+
+/// The names of a file's tests. A sentence in quotes counts in the spelling of a function.
+fn tests(text: &str, file: &TestFile) -> Vec<String> {
+    let name = |rest: &str| match rest.chars().next() {
+        Some(quote @ ('"' | '\'')) => rest.split(quote).nth(1).map(|sentence| {
+            let words = sentence.to_lowercase();
+            words.replace(|letter: char| !letter.is_alphanumeric(), "_")
+        }),
+        _ => rest.split('(').next().map(str::to_owned),
+    };
+    text.lines()
+        .filter_map(|line| line.trim_start().strip_prefix(file.opening))
+        .filter(|rest| rest.contains(file.mark))
+        .filter_map(name)
+        .collect()
+}
+
 #[test]
-fn a_suite_that_lacks_a_behaviour_is_found() {
+fn a_missing_test_an_unlisted_one_and_a_missing_reason_are_found() {
+    let page = "| `get` | a call |
+## The behaviours
+| `one` | a |
+| `two` | b |
+## Behaviours that some clients lack
+| `three` | c | Python, Rust: no need |
+| `four` | d | Python |
+| `five` | e | Rust: unlike Python, it has none |
+## Another list
+| `six` | f |";
+    let tests = "    def test_one(self): two()\n    def test_seven(self):";
+    let python = &SUITES[0];
     let sources = [
-        Source::new(
-            PAGE,
-            "| `get` | a call |\n## The behaviours\n| `one` | a |\n| `two` | b |",
-        ),
-        Source::new(SUITES[0].0, "fn one() {} fn two() {}"),
-        Source::new(SUITES[1].0, "def test_one(self): two()"),
-        Source::new(SUITES[2].0, "async one() {}, async two() {}"),
+        Source::new(PAGE, page),
+        Source::new(python.files[0].path, tests),
     ];
     assert_eq!(
-        rule(&sources),
-        [format!(
-            "{}: no test `two`, which {PAGE} lists",
-            SUITES[1].0
-        )]
+        check(python, &sources),
+        [
+            "there is no test `two` for Python",
+            "say why `four` is not for Python",
+            "there is no test `five` for Python",
+            "list the test `seven` of Python",
+        ]
+        .map(|complaint| format!("{PAGE}: {complaint}"))
     );
-    assert_eq!(rule(&sources[1..]), [format!("{PAGE} lists no behaviours")]);
+    assert_eq!(rule(&sources[1..]).len(), SUITES.len());
 }

@@ -1,0 +1,49 @@
+"""Leads one client through `sweeps.py` and `stories.py`, under virtual time and without a network.
+
+    python3 scripted CLIENT    blocking, asyncio, JavaScript or Rust
+
+A driver in the client's language starts this program, and exchanges the lines that `trial.py` describes with it. So
+each rule is written once, and holds for every client. TROUPE_TEST_ONLY selects the behaviours by a regular
+expression, and TROUPE_TEST_WIDE widens the sweeps.
+"""
+
+import os
+import re
+import sys
+import traceback
+from pathlib import Path
+
+import stories
+import sweeps
+from trial import Client
+
+PAGE = Path(__file__).parents[3] / "vectors/behaviours.md"
+
+
+def listed() -> list[tuple[str, str]]:
+    """The name of each scripted behaviour, and the text that says which clients lack it."""
+    section = PAGE.read_text().split("\n## Scripted behaviours\n")[1].split("\n## ")[0]
+    return re.findall(r"^\| `(\w+)` \|[^|]*\|([^|]*)\|$", section, re.MULTILINE)
+
+
+def main() -> None:
+    client = Client(sys.argv[1])
+    behaviours = vars(sweeps) | vars(stories)
+    selected = [
+        name
+        for name, lacking in listed()
+        if client.name not in lacking.partition(":")[0] and re.search(os.environ.get("TROUPE_TEST_ONLY", ""), name)
+    ]
+    failures = 0
+    for name in selected:
+        try:
+            behaviours[name](client)
+        except AssertionError:
+            failures += 1
+            print(f"{client.name} fails {name}\n{traceback.format_exc(-2)}{client.last}\n", file=sys.stderr)
+
+    print(f"{client.name}: {len(selected)} behaviours, {client.trials} trials, {failures} failures", file=sys.stderr)
+    sys.exit(1 if failures or not selected else 0)
+
+
+main()

@@ -1,0 +1,844 @@
+"""Behaviours that need a certain answer at a certain time. Each runs for every client."""
+
+from itertools import pairwise
+
+from faults import FAULTS, Fault, Late, Raw, slow
+from node import EVENTS, STREAM, WATCHED, Attempt, Node, item_event
+from store import Job, encode
+from trial import Client, step
+
+ITEMS = {"a": "1", "b": "2", "c": "3"}
+SOON = 2_000_000_000.5
+"""A Unix time of expiry."""
+
+
+def gaps(attempts: list[Attempt]) -> list[float]:
+    return [later.at - earlier.at for earlier, later in pairwise(attempts)]
+
+
+def ids(attempts: list[Attempt]) -> set[str]:
+    return {attempt.request.id for attempt in attempts if attempt.request}
+
+
+def expiry_of(op: dict) -> dict:
+    return {name: op[name] for name in ("ttl", "expires") if op.get(name) not in (None, "never")}
+
+
+def held(seconds: float, script: list = ()) -> Node:
+    """A node at which somebody else has the lock."""
+    node = Node(script)
+    node.store.put("lock", "other", ttl=seconds)
+    return node
+
+
+# --- Attempts and deadlines
+
+
+def calls_without_an_id_make_five_attempts(client: Client) -> None:
+    for call, fault, error in [
+        (step("get", "a"), "lost", "unavailable"),
+        (step("get_many", ["a"]), "unapplied", "unavailable"),
+        (step("insert", "a", "x"), "unapplied", "unavailable"),
+        (step("insert", "a", "x", token="t1"), "lost", "unknown"),
+        (step("watch", 1), "unapplied", "unavailable"),
+    ]:
+        trial = client.run(Node([fault] * 9), call)
+        assert (trial.last.error, len(trial.node.attempts)) == (error, 5)
+        assert 0 < trial.last.at < 1.6, "the pauses double from at most 0.1 s"
+
+    # Refusals for a rate do not count.
+    trial = client.run(Node(["unapplied", "slow"] * 4, ITEMS), step("get", "a"))
+    assert trial.last.value == "1"
+
+
+def identified_write_is_repeated_until_its_deadline(client: Client) -> None:
+    for deadline in (8, 60):
+        for fault, errors in [
+            ("refused", ["unavailable"]),
+            ("foreign", ["unavailable"]),
+            ("unapplied", ["unavailable", "unknown"]),
+            ("lost", ["unknown"]),
+            ("frozen", ["unknown"]),
+        ]:
+            node = Node().outage(fault)
+            trial = client.run(node, step("sleep", 1), step("incr", "a"), deadline=deadline)
+            assert trial.last.error in errors
+            assert deadline - 5 <= trial.last.at - 1 <= deadline + 1.1
+            assert len(ids(node.attempts)) <= 1 or fault == "foreign"
+            assert 3 <= len(node.attempts) < 70, "a silent node uses up only a part of the deadline, and pauses grow"
+            assert fault == "frozen" or max(gaps(node.attempts)) <= 5.1
+
+    trial = client.run(Node().outage("refused", end=50), step("sleep", 1), step("incr", "a"))
+    assert trial.last.value == 1
+    assert client.run(Node(["lost", *["refused"] * 99]), step("incr", "a"), deadline=5).last.error == "unknown"
+
+
+def only_a_node_proves_the_address(client: Client) -> None:
+    for fault in ("refused", "foreign"):
+        trial = client.run(Node().outage(fault, start=0), step("incr", "a"), cold=True)
+        assert (trial.last.error, len(trial.node.attempts)) == ("unavailable", 5)
+
+    # A refusal is a node's answer too, and a copy that may have arrived must be settled.
+    node = Node(["denied"]).outage("refused", end=30)
+    assert client.run(node, step("get", "a"), step("sleep", 1), step("incr", "a"), cold=True).last.value == 1
+    assert client.run(Node(["lost", *["refused"] * 8]), step("incr", "a"), cold=True).last.value == 1
+
+
+def certificate_of_a_portal_is_an_outage(client: Client) -> None:
+    trial = client.run(Node().outage("untrusted", start=0), step("incr", "a"), cold=True)
+    assert trial.last.error == "unavailable" and trial.last.at < 2
+
+    assert client.run(Node().outage("untrusted", end=20), step("sleep", 1), step("incr", "a")).last.value == 1
+    node = Node([stream(STREAM["reset"], 2)]).outage("untrusted", end=20)
+    assert client.run(node, step("watch", 2)).last.value == WATCHED[:2]
+
+
+def only_a_recorded_refusal_settles_a_lost_answer(client: Client) -> None:
+    for refusal, error in [
+        (Fault(403, "QuotaExceeded"), "denied"),
+        (Fault(409, "TooManyConcurrentValues"), "invalid"),
+        (Fault(412, "PreconditionFailed"), "precondition"),
+        (Fault(403, "RevokedToken"), "unknown"),
+        (Fault(400, "RequestIdExpired"), "unknown"),
+        (Fault(400, "RequestIdTooNew"), "unknown"),
+        (Fault(404, "NoSuchBucket"), "unknown"),
+        (slow(100), "unknown"),
+    ]:
+        for call in (step("incr", "a"), step("create", "a", "x"), step("take")):
+            trial = client.run(Node(["reset", refusal]), call)
+            assert (trial.last.error, len(trial.node.attempts)) == (error, 2)
+
+    # Without an id, nothing is recorded.
+    node = Node(["reset", Fault(403, "QuotaExceeded")])
+    assert client.run(node, step("insert", "a", "x", token="t1")).last.error == "unknown"
+
+
+def statuses_have_their_classes(client: Client) -> None:
+    for fault, error in [
+        (Fault(401, "Unauthorized"), "denied"),
+        (Fault(403, "ExpiredToken"), "denied"),
+        (Fault(403, "RevokedToken"), "denied"),
+        (Fault(404, "NoSuchBucket"), "invalid"),
+        (Fault(400, "KeyTooLong"), "invalid"),
+        *((Fault(status), "invalid") for status in (413, 414, 431)),
+    ]:
+        for call in (step("get", "a"), step("insert", "a", "x"), step("incr", "a")):
+            trial = client.run(Node([fault]), call)
+            assert (trial.last.error, len(trial.node.attempts)) == (error, 1)
+    for status in (302, 400, 401, 403, 412):
+        assert client.run(Node([Fault(status)]), step("insert", "a", "x")).last.error is None
+
+
+def answer_with_too_few_results_is_garbled(client: Client) -> None:
+    one_result = Raw('{"results": [{"sk": "a", "ct": "t1", "etag": "e"}]}')
+    trial = client.run(Node([one_result]), step("set_many", {"a": "x", "b": "y"}))
+    assert trial.last.value == ['"e1"', '"e2"'] and len(ids(trial.node.attempts)) == 1
+
+    writes = step("write", {"key": "a", "value": "x"}, {"key": "b", "value": "y"})
+    assert client.run(Node([Raw('[{"ct": "t1", "etag": "e"}]')]), writes).last.error == "unknown"
+    assert client.run(Node([Raw("[]")]), step("insert", "a", "x")).last.error == "unknown"
+
+
+def each_call_has_an_id_of_its_own(client: Client) -> None:
+    trial = client.run(Node(), *[step("incr", "a")] * 3, step("put", "x"), step("put", "x"))
+    assert trial.results == [1, 2, 3, None, None]
+    assert len(set(trial.node.store.names())) == 2
+
+
+def timeout_counts_silence(client: Client) -> None:
+    assert client.run(Node([Late(29)], ITEMS), step("insert", "a", "x")).last.error is None
+    assert client.run(Node([Late(31)], ITEMS), step("insert", "a", "x")).last.error == "unknown"
+
+    # The deadline and the wait for a job end during this answer.
+    job = f'{{"sk": "~job/1", "name": "big", "attempts": 1, "v": ["{encode("x")}"]}}'
+    trickle = Raw(('{"items": [', *[8, " "] * 10, job, "]}"))
+    trial = client.run(Node([trickle]), step("take_jobs"))
+    assert trial.last.value == ["big#1"] and len(trial.node.attempts) == 1
+
+    # These bodies take 20 s at the slowest pace.
+    large = "x" * (160 << 10)
+    assert client.run(Node([Late(45)]), step("insert", "a", large)).last.error is None
+    trial = client.run(Node([Late(30)]), step("set", "a", large))
+    assert trial.last.error is None and len(trial.node.attempts) == 1
+
+
+def useless_retry_after_causes_no_busy_loop_and_no_endless_pause(client: Client) -> None:
+    for header in ("0", "-1", "soon", ""):
+        trial = client.run(Node([slow(header)] * 3, ITEMS), step("get", "a"))
+        assert trial.last.value == "1" and min(gaps(trial.node.attempts)) >= 1
+
+    trial = client.run(Node([slow(10**10)]), step("watch", 1))
+    assert trial.reported == ["slow_down"] and 3600 <= trial.last.at < 3606
+
+
+def slow_down_leaves_the_last_quarter_of_the_deadline(client: Client) -> None:
+    for call in (step("get", "a"), step("insert", "a", "x"), step("incr", "a"), step("take")):
+        assert client.run(Node([slow(44)], ITEMS), call).last.error is None
+        trial = client.run(Node([slow(46)], ITEMS), call)
+        assert trial.last.error == "slow_down" and trial.last.at < 1
+        trial = client.run(Node([slow(20)] * 3, ITEMS), call)
+        assert trial.last.error == "slow_down" and 40 <= trial.last.at <= 45
+
+
+def waits_outlast_a_rate_beyond_the_deadline(client: Client) -> None:
+    def node() -> Node:
+        return Node([slow(100)] * 2, ITEMS, [Job("first")])
+
+    for call, options in [("take", {"wait": 300}), ("take_jobs", {"wait": 300}), ("acquire", {"wait": 300})]:
+        trial = client.run(node(), step(call, **options))
+        assert trial.last.value and 200 <= trial.last.at < 215
+        trial = client.run(node(), step(call, wait=150))
+        assert trial.last.error == "slow_down" and 100 <= trial.last.at < 110
+    for call in (step("watch", 1), step("work", 1, 1)):
+        trial = client.run(node(), call)
+        assert trial.last.value and 200 <= trial.last.at < 215
+
+
+# --- Clocks, regions and credentials
+
+
+def clock_and_region_are_corrected(client: Client) -> None:
+    for offset in (-7200, -700, 400, 7200):
+        for call in (step("incr", "a"), step("create", "new", "x"), step("take"), step("get", "a"), step("watch", 1)):
+            node = Node(items=ITEMS)
+            node.clock_offset = offset
+            trial = client.run(node, call, step("incr", "b"), cold=True)
+            assert not trial.outcomes[0][0].error and trial.last.value == 3
+            assert node.attempts[-1].at - node.attempts[0].at < 0.005, "a correction needs no pause"
+            assert sum(attempt.request.body.count('"b"') for attempt in node.attempts) == 1, "it was not remembered"
+
+    node = Node()
+    node.region = "elsewhere"
+    assert client.run(node, step("incr", "a"), step("incr", "a"), cold=True).results == [1, 2]
+    assert len(node.attempts) == 3
+
+
+def id_stays_although_the_clock_is_corrected(client: Client) -> None:
+    for jump in (-7200, 7200):
+        node = Node([Late(100)])
+        node.plan(5, lambda node=node, jump=jump: setattr(node, "clock_offset", jump))
+        trial = client.run(node, step("incr", "a"))
+        assert trial.last.value == 1 and len(ids(node.attempts)) == 1
+
+
+def endless_corrections_end(client: Client) -> None:
+    for fault in ("skewed", "expired", Fault(400, "RequestIdTooNew")):
+        trial = client.run(Node([fault] * 99), step("incr", "a"), renewable=True)
+        assert trial.last.error in ("denied", "invalid") and len(trial.node.attempts) <= 5
+
+
+def ended_credentials_are_renewed(client: Client) -> None:
+    def tokens(node: Node) -> list[str]:
+        return [attempt.request.headers["x-amz-security-token"] for attempt in node.attempts]
+
+    for code in ("ExpiredToken", "RevokedToken"):
+        for call in (step("get", "a"), step("insert", "a", "x"), step("incr", "b"), step("watch", 1)):
+            trial = client.run(Node([Fault(403, code)], ITEMS), call, step("get", "c"), renewable=True)
+            assert not trial.outcomes[0][1].error and tokens(trial.node) == ["s1", "s2", "s2"]
+
+    trial = client.run(Node(["denied"], ITEMS), step("get", "a"), step("get", "a"), renewable=True)
+    assert trial.results == ["denied", "1"] and tokens(trial.node) == ["s1", "s1"]
+    assert client.run(Node(["skewed", "expired"]), step("incr", "a"), renewable=True).last.value == 1
+
+
+def wait_outlasts_many_credentials(client: Client) -> None:
+    for call in (step("poll", "a", "t0", timeout=50), step("take", prefix="z", wait=50), step("take_jobs", wait=50)):
+        node = Node()
+        node.token_life = 7
+        trial = client.run(node, call, renewable=True)
+        assert not trial.last.result and 50 <= trial.last.at < 51.5, "it asks only for the rest of its time"
+
+    node = held(40)
+    node.token_life = 7
+    trial = client.run(node, step("acquire", wait=50), renewable=True)
+    assert trial.last.value and trial.last.at < 41 and not trial.reported
+
+
+def broken_take_outlasts_many_credentials(client: Client) -> None:
+    for arrival, result in [(45, ["1"]), (1000, "unknown")]:
+        node = Node(["reset"])
+        node.token_life = 7
+        node.plan(arrival, lambda node=node: node.store.put("a", "1"))
+        trial = client.run(node, step("take", wait=300), renewable=True)
+        assert trial.last.result == result and len(ids(node.attempts)) == 1 and trial.last.at < 100
+
+
+# --- What is sent
+
+
+def every_write_sends_its_expiry(client: Client) -> None:
+    expiries = [
+        ({"expires_in": 1.5}, {"ttl": 1.5}),
+        ({"expires_at": SOON}, {"expires": SOON}),
+        ({"expires_in": "never"}, {}),
+    ]
+    for expiry, expected in [*expiries, ({}, {})]:
+        calls = [
+            step("set", "a", "x", **expiry),
+            step("set_many", {"a": "x", "z": "y"}, **expiry),
+            step("create", "new", "x", **expiry),
+            step("replace", "b", "x", etag='"e2"', **expiry),
+            step("insert", "a", "x", **expiry),
+            step("insert", "a", "x", token="t1", **expiry),
+            step("write", {"key": "a", "value": "x", **expiry}),
+            step("incr", "c", **expiry),
+            *([step("touch", "b", **expiry)] if expiry else []),
+        ]
+        node = client.run(Node(items=ITEMS), *calls).node
+        assert [expiry_of(attempt.request.op) for attempt in node.attempts] == [expected] * len(calls)
+        assert expiry_of(node.attempts[1].request.json["ops"][1]) == expected
+
+
+def update_and_resolve_keep_the_latest_expiry(client: Client) -> None:
+    for call, values, expires, expected in [
+        ("update", ["1"], [SOON], {"expires": SOON}),
+        ("update", ["1"], [None], {}),
+        ("update", [None, "1"], [None, SOON], {"expires": SOON}),
+        ("resolve", ["1", "2", "3"], [SOON, SOON + 9, SOON + 1], {"expires": SOON + 9}),
+        ("resolve", ["1", "2"], [SOON, None], {}),
+        ("resolve", [None, "1"], [None, SOON], {"expires": SOON}),
+    ]:
+        for given, sent in [({}, expected), ({"expires_in": 5}, {"ttl": 5}), ({"expires_in": "never"}, {})]:
+            node = Node()
+            node.store.put("a", *values, expires=expires)
+            assert not client.run(node, step(call, "a", **given)).last.error
+            assert expiry_of(node.attempts[1].request.op) == sent
+
+
+def update_and_resolve_yield_to_a_faster_writer(client: Client) -> None:
+    def overtaken(*values: str) -> Node:
+        node = Node([Late(2)])
+        node.store.put("a", *values)
+        node.plan(1, lambda: node.store.put("a", "theirs", expires=[SOON]))
+        return node
+
+    trial = client.run(overtaken("1"), step("update", "a"))
+    assert trial.node.store.live() == {"a": "theirs+"} and len(trial.notes) == 2
+    assert expiry_of(trial.node.attempts[-1].request.op) == {"expires": SOON}
+    trial = client.run(overtaken("1"), step("update", "a", deletes=True))
+    assert not trial.node.store.live() and len(trial.notes) == 2, "a deletion has its condition too"
+    assert client.run(overtaken("1", "2"), step("resolve", "a")).node.store.live() == {"a": "theirs+1+2"}
+
+    trial = client.run(Node([None, Fault(412, "PreconditionFailed")] * 99), step("update", "a"))
+    assert trial.last.error == "precondition" and len(trial.notes) == 64 and 5 < trial.last.at < 64
+
+
+def listings_keep_their_range_on_every_page(client: Client) -> None:
+    items = {key: key for key in ("a", "b1", "b2", "b3", "b4", "b5", "c")}
+    for call in ("items", "keys", "partitions"):
+        for options, expected in [
+            ({"prefix": "b"}, "b1 b2 b3 b4 b5"),
+            ({"start": "b2", "end": "b5"}, "b2 b3 b4"),
+            ({"prefix": "b", "reverse": True}, "b5 b4 b3 b2 b1"),
+            ({"start": "b4", "end": "b1", "reverse": True}, "b4 b3 b2"),
+            ({"start": "b1", "limit": 3}, "b1 b2 b3"),
+            ({"limit": 4, "reverse": True}, "c b5 b4 b3"),
+        ]:
+            trial = client.run(Node(items=items), step(call, page_size=2, **options))
+            assert trial.last.value == expected.split()
+            assert len(trial.node.attempts) == (len(trial.last.value) + 1) // 2
+
+    # A node may end a page early, even before its first item.
+    empty = Raw('[{"partitionKey": "p", "items": [], "more": true, "nextStart": "b2"}]')
+    assert client.run(Node([empty], items), step("keys", limit=3, page_size=2)).last.value == ["b2", "b3", "b4"]
+
+
+def takes_and_deletions_keep_their_range(client: Client) -> None:
+    for call, result, left in [
+        (step("take"), ["1"], "bc"),
+        (step("take", prefix="b", limit=3), ["2"], "ac"),
+        (step("take", start="b", limit=3), ["2", "3"], "a"),
+        (step("take", end="c", limit=3), ["1", "2"], "c"),
+        (step("take", reverse=True, wait=5), ["3"], "ab"),
+        (step("delete_range", prefix="b"), 1, "ac"),
+        (step("delete", "a", etag='"e2"'), "precondition", "abc"),
+    ]:
+        trial = client.run(Node(items=ITEMS), call)
+        assert (trial.last.result, "".join(trial.node.store.live())) == (result, left)
+
+
+# --- Waits
+
+
+def long_wait_is_several_requests(client: Client) -> None:
+    for call, result in [(step("take", wait=700), ["1"]), (step("poll", "a", "t0", timeout=700), "1")]:
+        node = Node()
+        node.plan(650, lambda node=node: node.store.put("a", "1"))
+        trial = client.run(node, call)
+        assert trial.last.value == result and 650 <= trial.last.at < 651
+
+        node = Node()
+        trial = client.run(node, call)
+        assert not trial.last.result and 700 <= trial.last.at < 701.5
+        assert all(attempt.answered_at for attempt in node.attempts), "a request has timed out while it waited"
+        assert max(attempt.request.wait for attempt in node.attempts) <= (30 if call["call"] == "take" else 600)
+
+
+def early_empty_answer_does_not_end_a_wait(client: Client) -> None:
+    for call, early in [
+        (step("take", wait=10), Raw((4, '{"items": []}'))),
+        (step("take_jobs", wait=10), Raw((4, '{"items": []}'))),
+        (step("poll", "a", "t0", timeout=10), Raw("", 304)),
+    ]:
+        trial = client.run(Node([early]), call)
+        assert not trial.last.result and 10 <= trial.last.at < 11.5
+
+
+def silence_ends_a_finite_wait_after_the_grace(client: Client) -> None:
+    for call in ("acquire", "take_jobs"):
+        for fault, errors, message in [
+            ("frozen", ["unknown"], ""),
+            ("reset", ["unknown"], ""),
+            ("refused", ["unavailable"], "refused"),
+            ("unapplied", ["unavailable"], "serviceunavailable"),
+            ("foreign", ["unavailable"], "404"),
+            ("portal", ["unknown"], ""),
+        ]:
+            trial = client.run(Node().outage(fault), step("sleep", 1), step(call, wait=3), step("sleep", 100))
+            ended = trial.outcomes[0][2]
+            assert ended.error in errors and message in ended.message.lower()
+            assert 13.9 <= ended.at <= 14.1 and trial.node.attempts[-1].at <= 14.1
+
+        # A request that the end cuts short says less than the refusal before it.
+        trial = client.run(Node(["unavailable"]).outage("frozen", start=0.0005), step(call, wait=0))
+        assert trial.last.error == "unknown" and "ServiceUnavailable" in trial.last.message
+
+    # The refused claim is settled, also if its first answer was lost.
+    trial = client.run(held(100, ["lost"]).outage("refused", start=1), step("acquire", wait=3))
+    assert trial.last.result in (None, "unavailable")
+
+
+def endless_waits_outlast_many_deadlines(client: Client) -> None:
+    for fault in ("refused", "frozen", "unapplied", "full"):
+        for call in (step("acquire"), step("work", 1, 1), step("take_jobs", wait=400)):
+            node = Node(jobs=[Job("first")]).outage(fault, end=70)
+            trial = client.run(node, step("sleep", 1), call, deadline=8)
+            assert trial.last.value and 70 <= trial.last.at < 130 and trial.reported
+            assert len(node.attempts) < 200
+
+
+def waiting_call_leaves_only_a_frozen_node(client: Client) -> None:
+    for call in (step("poll", "a", "t0", timeout=100), step("take", wait=100)):
+        node = Node()
+        node.plan(18, lambda node=node: node.store.put("a", "1"))
+        assert client.run(node, call, endpoints=2).last.at < 18.1 and len(node.attempts) == 1
+
+        node = Node().outage("frozen", endpoint=0)
+        node.plan(3, lambda node=node: node.store.put("a", "1"))
+        trial = client.run(node, step("sleep", 1), call, endpoints=2)
+        assert trial.last.value and trial.last.at < 14
+
+
+def slow_node_keeps_its_calls(client: Client) -> None:
+    for call in (step("get", "a"), step("incr", "a"), step("insert", "a", "x", token="t1")):
+        trial = client.run(Node([Late(10)], ITEMS), call, endpoints=2)
+        assert not trial.last.error and len(trial.node.attempts) == 1
+
+    # A plain write that was sent stays even with a node that freezes.
+    for options in ({}, {"token": "t1"}):
+        node = Node([Late(10)], ITEMS).outage("frozen", start=0.5, endpoint=0)
+        assert not client.run(node, step("insert", "a", "x", **options), endpoints=2).last.error
+        assert len(node.attempts) == 1
+
+
+def plain_write_is_not_sent_if_no_node_answers(client: Client) -> None:
+    for fault in ("frozen", "reset", "unavailable"):
+        node = Node().outage(fault)
+        trial = client.run(node, step("sleep", 2), step("insert", "a", "x"), endpoints=2)
+        assert trial.last.error == "unavailable" and not node.attempts
+
+
+def calls_return_to_the_nearest_endpoint(client: Client) -> None:
+    reads = [made for _ in range(25) for made in (step("sleep", 4), step("get", "a"))]
+    for delays, expected in [({0: 0.05, 1: 0.02}, 1), ({0: 0.025, 1: 0.02}, 0)]:
+        node = Node(items=ITEMS)
+        node.delays = delays
+        client.run(node, *reads, endpoints=2)
+        assert {attempt.endpoint for attempt in node.attempts[2:]} == {expected}
+        assert len(node.probes) < 25, "surveys become rarer"
+
+    node = Node(items=ITEMS).outage("refused", end=50, endpoint=0)
+    client.run(node, *reads, endpoints=2)
+    assert {attempt.endpoint for attempt in node.sent("get") if attempt.at < 50} == {1}
+    assert {attempt.endpoint for attempt in node.sent("get") if attempt.at > 90} == {0}
+
+
+# --- Watches
+
+
+def stream(*pieces: str | float) -> Raw:
+    return Raw(pieces, content_type=EVENTS)
+
+
+def cursors(node: Node) -> list[str | None]:
+    return [attempt.request.json.get("lastEventId") for attempt in node.sent("watch")]
+
+
+def watch_resumes_from_the_last_complete_event(client: Client) -> None:
+    first, second = STREAM["reset"], STREAM["a"]
+    for length in (1, second.index("data"), len(second) - 2, len(second) - 1):
+        trial = client.run(Node([stream(first, 1, second[:length])]), step("watch", 3))
+        assert trial.last.value == WATCHED[:3] and cursors(trial.node) == [None, "reset"]
+
+    # An id without an event counts, an event without an id leaves the cursor, and unknown events are skipped.
+    without_id = item_event("x").replace("id: x\n", "")
+    script = [stream(": comment\n\n", without_id), stream("id: b\r\n\r\n"), stream("event: new\nid: c\ndata: 1\n\n")]
+    trial = client.run(Node(script), step("watch", 2, since="a", prune=True))
+    assert trial.last.value == ["x", "d"] and cursors(trial.node) == ["a", "a", "b", "c"]
+    assert all(attempt.request.json["prune"] for attempt in trial.node.attempts)
+    assert trial.reported == ["unavailable"] * 3
+
+
+def watch_reconnects_after_silence_and_errors(client: Client) -> None:
+    trial = client.run(Node([stream(STREAM["reset"], *[40, ":\n\n"] * 3, 1000)]), step("watch", 2))
+    assert trial.last.value == WATCHED[:2] and 165 <= trial.last.at < 166
+
+    error = stream('event: error\ndata: {"code": "ServiceUnavailable", "message": "stopping"}\n\n', 1000)
+    trial = client.run(Node([error] * 12), step("watch", 1))
+    assert trial.last.value == WATCHED[:1] and 1.3 < trial.last.at < 40, "the pauses grow"
+
+    # They begin anew after each stream that has advanced.
+    trial = client.run(Node([stream(item_event(f"k{index}")) for index in range(12)]), step("watch", 12))
+    assert trial.last.at < 1.3
+
+    for fault in ("refused", "frozen", "foreign"):
+        node = Node([stream(STREAM["reset"], 2)]).outage(fault, end=70)
+        trial = client.run(node, step("watch", 2))
+        assert trial.last.value == WATCHED[:2] and trial.last.at < 120 and len(node.attempts) < 200
+
+
+def watch_ends_at_an_event_that_it_cannot_read(client: Client) -> None:
+    trial = client.run(
+        Node([stream(STREAM["reset"], "event: item\nid: a\ndata: {\n\n", STREAM["b"])]), step("watch", 2)
+    )
+    assert trial.last.error == "unavailable" and len(trial.node.attempts) == 1
+
+
+# --- Locks
+
+
+def lock_sends_the_listed_operations(client: Client) -> None:
+    steps = [step(call) for call in ("acquire", "renew", "renew", "release", "acquire")]
+    trial = client.run(Node(), *steps, lease=7)
+    assert trial.results == [1, True, True, True, 5]
+
+    claim, *others, second = [attempt.request.op for attempt in trial.node.attempts]
+    assert claim.pop("set") != second["set"] and claim == {"sk": "lock", "if": "absent", "ttl": 7}
+    assert others == [
+        {"sk": "lock", "if": '"e1"', "touch": True, "ttl": 7},
+        {"sk": "lock", "if": '"e2"', "touch": True, "ttl": 7},
+        {"sk": "lock", "if": '"e3"', "delete": True},
+    ]
+
+
+def waiter_polls_until_the_lock_is_free(client: Client) -> None:
+    node = held(1000)
+    node.plan(10, lambda: node.store.put("lock", "third", ttl=100))
+    trial = client.run(node, step("acquire"))
+    assert trial.last.value and 110 <= trial.last.at < 110.5 and len(node.attempts) < 16
+
+    for wait in (0, 5, 100):
+        trial = client.run(held(1000), step("acquire", wait=wait))
+        assert trial.last.result is None and wait <= trial.last.at < wait + 1.5
+
+    # A failed poll is followed by another claim, unless its cause cannot pass.
+    trial = client.run(held(20).outage("refused", start=1, end=45), step("sleep", 0.9), step("acquire"))
+    assert trial.last.value
+    assert client.run(held(20, [None, *["reset"] * 5]), step("acquire", wait=30)).last.value
+    assert client.run(held(20, [None, "denied"]), step("acquire")).last.error == "denied"
+
+
+def lease_counts_from_before_its_request(client: Client) -> None:
+    checks = step("sleep", 24), step("is_held"), step("sleep", 2), step("is_held")
+    assert client.run(Node([Late(5)]), step("acquire"), *checks).results == [1, True, False]
+    assert client.run(Node([slow(4), None, Late(5)]), step("acquire"), step("renew"), *checks).results[1:] == [
+        True,
+        True,
+        False,
+    ]
+
+    # A claim whose answer has used up the lease gives no lock that is free.
+    trial = client.run(Node([Late(8)]), step("acquire"), step("is_held"), lease=5)
+    assert trial.results == [3, True] and trial.node.store.items["lock"].exists
+
+
+def lease_ends_by_either_clock(client: Client) -> None:
+    check = step("is_held")
+    suspended = step("move_wall_clock", 29), check, step("move_wall_clock", 2), check
+    set_back = step("move_wall_clock", -100), step("sleep", 29), check, step("sleep", 2), check
+    for steps in (suspended, set_back):
+        results = client.run(Node(), step("acquire"), *steps).results
+        assert [result for result in results[1:] if result is not None] == [True, False]
+
+
+def holder_leaves_the_next_one_alone(client: Client) -> None:
+    for calls, results in [(["renew", "is_held", "release"], [False] * 3), (["release", "is_held"], [False] * 2)]:
+        node = Node()
+        node.plan(1, lambda node=node: node.store.put("lock", "other"))
+        trial = client.run(node, step("acquire"), step("sleep", 2), *map(step, calls))
+        assert trial.results[1:] == results and node.store.live() == {"lock": "other"}
+
+    # A renewal that fails neither ends nor prolongs the lease.
+    steps = step("acquire"), step("sleep", 20), step("renew"), step("is_held"), step("sleep", 11), step("is_held")
+    assert client.run(Node([None, "denied"]), *steps).results[1:] == ["denied", True, False]
+    assert client.run(Node([None, "denied"]), step("acquire"), step("release"), step("is_held")).last.value is False
+
+
+def held_lock_is_renewed_after_each_third(client: Client) -> None:
+    trial = client.run(Node(), step("hold", 45), step("sleep", 100))
+    assert [round(attempt.at) for attempt in trial.node.attempts] == [0, 10, 20, 30, 40, 45]
+    assert trial.results == [None] and not trial.node.store.live()
+
+    # The release waits for a renewal that is under way, because it needs that one's ETag.
+    trial = client.run(Node([None, Late(4)]), step("hold", 12))
+    assert trial.results == [None] and not trial.node.store.live()
+
+    # A silent node leaves time for another attempt.
+    assert client.run(Node([None, "silent"]), step("hold", 45)).results == [None]
+
+
+def work_learns_whether_its_lock_was_lost(client: Client) -> None:
+    for taken_at in (5, 42):
+        node = Node()
+        node.plan(taken_at, lambda node=node: node.store.put("lock", "other"))
+        assert client.run(node, step("hold", 45)).last.error == "lock_lost"
+        assert node.store.live() == {"lock": "other"}
+
+    for fault in ("refused", "frozen", "denied", slow(100)):
+        node = Node().outage(fault)
+        assert client.run(node, step("hold", 31)).last.error == "lock_lost"
+        assert len(node.attempts) < 200
+        # This work ends within its lease, although a renewal and the release outlast both.
+        assert client.run(Node().outage(fault), step("hold", 29)).last.error is None
+
+    assert "SlowDown" in client.run(Node().outage(slow(100)), step("hold", 31)).last.message, "the cause is missing"
+
+    # A release that arrives after the lease, and is refused, says nothing about the time of the work.
+    assert client.run(Node().outage("frozen", end=31), step("hold", 8)).last.error is None
+    assert client.run(Node().outage("denied", end=25), step("hold", 45)).last.error is None
+
+
+# --- Queues
+
+
+def queue_sends_the_listed_operations(client: Client) -> None:
+    steps = step("put", "x", delay=2), step("take_jobs", wait=5, limit=3), step("extend"), step("extend", lease=99)
+    steps += step("retry", delay=4), step("take_jobs", wait=9), step("ack")
+    trial = client.run(Node(), *steps, lease=7)
+    put, take, *others = [attempt.request for attempt in trial.node.attempts]
+    name = put.op["sk"]
+    assert trial.results == [None, [f"{name}#1"], True, True, True, [f"{name}#2"], True]
+    assert 6 <= trial.last.at < 6.1 and not trial.node.store.names()
+
+    assert put.op == {"sk": name, "enqueue": encode("x"), "delay": 2}
+    assert (take.json["lease"], take.json["limit"]) == (7, 3)
+    assert [request.op for request in others[:3]] == [
+        {"sk": "~job/2", "requeue": True, "lease": 7},
+        {"sk": "~job/3", "requeue": True, "lease": 99},
+        {"sk": "~job/4", "requeue": True, "delay": 4},
+    ]
+
+
+def iterated_job_is_renewed_after_each_third(client: Client) -> None:
+    for then in ("ack", "retry", "leave"):
+        trial = client.run(Node(jobs=[Job("first")]), step("work", 1, 35, then=then), step("sleep", 100))
+        times = [round(attempt.at) for attempt in trial.node.attempts]
+        assert times == [0, 10, 20, 30] + [35] * (then != "leave") and not trial.reported
+
+    # The end of a job waits for a renewal that is under way, because it needs that one's key.
+    for then, left in [("ack", []), ("retry", ["first"])]:
+        trial = client.run(Node([None, Late(4)], jobs=[Job("first")]), step("work", 1, 12, then=then))
+        assert trial.last.value == [["first#1", True]] and trial.node.store.names() == left
+
+    # The job before is no longer renewed, and a failed renewal is followed by another within the lease.
+    trial = client.run(Node(jobs=[Job("first"), Job("second")]), step("work", 2, 15, then="leave"))
+    assert [round(attempt.at) for attempt in trial.node.sent("transact")] == [10, 25]
+    trial = client.run(Node([None, "denied", "denied"], jobs=[Job("first")]), step("work", 1, 18))
+    assert [round(attempt.at) for attempt in trial.node.sent("transact")] == [10, 13, 16, 18]
+    assert trial.reported == ["denied"] * 2
+
+
+def job_that_is_gone_is_reported_once(client: Client) -> None:
+    def losing(at: float, script: list = ()) -> Node:
+        node = Node(script, jobs=[Job("first")])
+        node.plan(at, node.store.jobs["p"].clear)
+        return node
+
+    for calls in (["ack"], ["retry"], ["extend", "extend", "ack"]):
+        for options in ({}, {"max_attempts": 1}):
+            trial = client.run(losing(1), step("take_jobs"), step("sleep", 2), *map(step, calls), **options)
+            assert trial.results[1:] == [False] * len(calls) and trial.reported == ["lease_lost"]
+            assert not trial.node.store.names("dead")
+
+    # Early in its lease, the worker's own transaction has acknowledged it. Either way the renewals end.
+    for at, script, reported in [(1, [], []), (25, [], []), (1, [None, slow(12)], ["lease_lost"])]:
+        trial = client.run(losing(at, script), step("work", 1, 100, then="leave"))
+        assert trial.reported == reported and trial.node.attempts[-1].at < 31
+
+
+def spent_job_becomes_a_dead_letter(client: Client) -> None:
+    def jobs() -> list[Job]:
+        return [Job("spent", "poison", attempts=2), Job("last", attempts=1)]
+
+    trial = client.run(Node(jobs=jobs()), step("take_jobs"), step("retry", delay=50), max_attempts=2)
+    store = trial.node.store
+    assert trial.results == [["last#2"], True] and not store.names()
+    assert [(job.name, job.value, job.due < 1) for job in store.jobs["dead"].values()] == [
+        ("spent", "poison", True),
+        ("last", "work", True),
+    ]
+
+    trial = client.run(Node(jobs=[Job("first")]), step("take_jobs"), step("retry"), max_attempts=2)
+    assert trial.node.store.names() == ["first"] and not trial.node.store.names("dead")
+    trial = client.run(Node(jobs=[Job("first"), Job("second")]), step("take_jobs", limit=2), max_attempts=1)
+    assert trial.last.value == ["first#1"]
+
+    # The wait goes on for its rest.
+    trial = client.run(Node(jobs=[Job("spent", attempts=2, due=6)]), step("take_jobs", wait=10), max_attempts=2)
+    assert trial.last.value == [] and 10 <= trial.last.at < 10.5
+
+
+def failed_move_loses_no_job(client: Client) -> None:
+    for fault in FAULTS:
+        for before in (1, 2):
+            node = Node([*[None] * before, fault], jobs=[Job("spent", attempts=2), Job("next")])
+            assert client.run(node, step("take_jobs", wait=20), max_attempts=2).last.value == ["next#1"]
+            assert "spent" in node.store.names() + node.store.names("dead") and len(node.store.names("dead")) <= 1
+
+    for before in (2, 3):
+        node = Node([*[None] * before, "denied"], jobs=[Job("last", attempts=1)])
+        assert client.run(node, step("take_jobs"), step("retry"), max_attempts=2).last.error == "denied"
+        assert node.store.names() == ["last"]
+
+    # Without another job, the error comes at once.
+    node = Node([None, "denied"], jobs=[Job("spent", attempts=2)])
+    trial = client.run(node, step("take_jobs", wait=20), max_attempts=2)
+    assert trial.last.error == "denied" and trial.last.at < 1
+
+
+def stopped_worker_closes_its_take(client: Client) -> None:
+    stopped = step("work", 9, 1, stop_after=3)
+
+    trial = client.run(Node(), stopped)
+    waiting, closing = [attempt.request for attempt in trial.node.attempts]
+    assert (closing.id, closing.wait) == (waiting.id, 0) and waiting.wait
+    assert trial.last.value == [] and trial.last.at < 3.1 and not trial.reported
+
+    # The job is on its way, or its answer was lost and the repetitions fail.
+    for node in (
+        Node([Late(10)], jobs=[Job("first"), Job("second")]),
+        Node([Late(10), "refused", "lost"], jobs=[Job("first"), Job("second")]),
+        Node(["lost", slow(10)], jobs=[Job("first"), Job("second")]),
+    ):
+        assert client.run(node, stopped).last.value == [["first#1", True]]
+        assert [job.attempts for job in node.store.jobs["p"].values()] == [0]
+
+    # That job is renewed like any other.
+    trial = client.run(Node([Late(10)], jobs=[Job("first")]), step("work", 9, 25, stop_after=3))
+    assert [round(attempt.at) for attempt in trial.node.sent("transact")] == [13, 23, 28]
+
+    # There is nothing to close during a job, or if the take was refused.
+    trial = client.run(Node(jobs=[Job("first"), Job("second")]), step("work", 9, 5, stop_after=3))
+    assert trial.last.value == [["first#1", True]] and len(trial.node.sent("take")) == 1
+    trial = client.run(Node([slow(10)], jobs=[Job("first")]), stopped)
+    assert trial.last.value == [] and len(trial.node.attempts) == 1
+
+    for fault in ("frozen", "refused"):
+        trial = client.run(Node().outage(fault, start=2), stopped)
+        assert trial.last.value == [] and trial.last.at < 8.1 and len(trial.reported) == 1
+
+
+def stopped_worker_neither_runs_nor_doubles_a_dead_letter(client: Client) -> None:
+    for script in ([Late(10)], [None, Late(4)], [None, None, Late(4)]):
+        node = Node(script, jobs=[Job("spent", attempts=2), Job("next")])
+        assert client.run(node, step("work", 9, 1, stop_after=3), max_attempts=2).last.value == []
+        assert node.store.names("dead") == ["spent"]
+        assert [(job.name, job.attempts) for job in node.store.jobs["p"].values()] == [("next", 0)]
+
+
+# --- Many calls at once
+
+
+def burst(call: dict, count: int, at: float = 1) -> list[list[dict]]:
+    return [[step("sleep", at), call]] * count
+
+
+def leases_and_waits_do_not_stand_in_line(client: Client) -> None:
+    blockers = burst(step("insert", "x", "x"), 100)
+    for first, call in [
+        ("acquire", step("renew")),
+        ("acquire", step("release")),
+        ("take_jobs", step("extend")),
+        ("take_jobs", step("ack")),
+        ("take_jobs", step("retry")),
+        ("take_jobs", step("poll", "a", "t0", timeout=5)),
+        ("take_jobs", step("take", wait=5)),
+    ]:
+        node = Node([None, *[Late(20)] * 100], ITEMS, [Job("first")])
+        trial = client.run(node, step(first), step("sleep", 2), call, beside=blockers)
+        assert trial.last.value and trial.last.at < 2.1
+
+
+def call_has_a_place_in_line_only_while_it_is_sent(client: Client) -> None:
+    blockers = burst(step("insert", "x", "x"), 100)
+    # The deadline begins with the admission.
+    trial = client.run(
+        Node([*[Late(5)] * 100, "lost"]), step("sleep", 2), step("incr", "a"), beside=blockers, deadline=3.5
+    )
+    assert trial.last.value == 1 and 6 <= trial.last.at < 6.2
+
+    trial = client.run(Node([slow(20)] * 100, ITEMS), step("sleep", 2), step("get", "a"), beside=blockers)
+    assert trial.last.at < 2.1
+
+    trial = client.run(held(100), step("sleep", 2), step("get", "a"), beside=burst(step("acquire", wait=4), 100))
+    assert trial.last.at < 2.1, "those that wait for a lock have kept their places"
+
+    # A call that returns from its pause stands in line again.
+    node = Node([slow(2), *[Late(10)] * 100], ITEMS)
+    assert client.run(node, step("get", "a"), beside=blockers).last.at >= 11
+    trial = client.run(Node(["denied"] * 100, ITEMS), step("sleep", 2), step("get", "a"), beside=blockers)
+    assert trial.last.value == "1"
+
+
+def pipelines_have_a_bounded_size(client: Client) -> None:
+    def sizes(beside: list[list[dict]], **options: object) -> list[int]:
+        trial = client.run(Node(items=ITEMS), beside=beside, **options)
+        assert not any(outcomes[-1].error for outcomes in trial.outcomes)
+        pipelines = [attempt.request for attempt in trial.node.sent("pipeline")]
+        assert all(len(request.body) < 64 << 10 for request in pipelines)
+        return [len(request.json["entries"]) for request in pipelines]
+
+    assert sizes(burst(step("get", "a"), 70)) == [64, 6]
+    assert sum(sizes(burst(step("set", "a", "x" * 5000), 14))) == 14
+    assert sizes(burst(step("set", "a", "x" * 7000), 2)) == []
+    assert sizes(burst(step("get", "a"), 2), pipelining=False) == []
+    for alone in (step("take"), step("acquire", wait=0), step("insert", "a", "x"), step("poll", "a", "t0", timeout=1)):
+        assert sizes(burst(alone, 2)) == []
+
+
+def refused_pipeline_costs_no_attempt(client: Client) -> None:
+    def rounds(*times: float) -> list[dict]:
+        return [made for time in times for made in (step("sleep", time), step("get", "a"))]
+
+    for status in (400, 403, 404, 405, 413):
+        node = Node([Fault(status), *["unapplied"] * 4], ITEMS)
+        trial = client.run(node, *rounds(1), beside=[rounds(1)], renewable=True)
+        assert trial.results == ["1", "1"]
+
+        node = Node([Fault(status, "InvalidRequest")], ITEMS)
+        trial = client.run(node, *rounds(1, 9, 2), beside=[rounds(1, 9, 2)], renewable=True)
+        assert trial.results == ["1"] * 6 and [round(attempt.at) for attempt in node.sent("pipeline")] == [1, 12]
+
+    # These refusals are those of the calls, so pipelines go on.
+    for fault in ("expired", "skewed", "unapplied"):
+        node = Node([fault], ITEMS)
+        client.run(node, *rounds(1), beside=[rounds(1), *burst(step("get", "a"), 2, at=4)], renewable=True)
+        assert round(node.sent("pipeline")[-1].at) == 4
+
+
+def pipeline_leaves_a_frozen_node(client: Client) -> None:
+    node = Node(items=ITEMS).outage("frozen", start=0.2, endpoint=0)
+    trial = client.run(
+        node, step("sleep", 0.5), step("incr", "a"), beside=burst(step("incr", "b"), 1, 0.5), endpoints=2
+    )
+    assert trial.results == [2, 3] and trial.last.at < 4 and node.sent("pipeline")[0].endpoint == 0
