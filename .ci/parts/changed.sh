@@ -20,7 +20,7 @@ parts_for() { # FILE
         src/gateway/http/sigv4/* | tests/clients/signers/* | docs/how-to/clients.md) echo signers ;;&
         docs/k2v-openapi.json | tests/clients/openapi/*) echo openapi ;;&
         client/rust/* | client/cli/* | client/copy/* | tests/rust_client/* | tests/vectors/*) echo rust_client ;;&
-        client/python/* | client/javascript/* | examples/notes/* | tests/clients/python_js/* | tests/vectors/*) echo clients ;;&
+        client/python/* | client/javascript/* | examples/notes/* | tests/clients/python_js/* | tests/clients/groups/* | tests/vectors/*) echo clients ;;&
         deploy/* | tests/deploy/*) echo deployment metrics ;;&
         src/gateway/edge/* | docs/how-to/proxy.md) echo proxies ;;&
         docs/*) echo book ;;&

@@ -15,6 +15,7 @@ clients() {
     eval "$(grep '^export ' "$node_output")"
     python_client
     javascript_client
+    group_guide
     stop_node
     [ ${#suites[@]} -eq 0 ] || python3 tests/clients/python_js/cluster.py "$programs/troupe" "${suites[@]}"
 }
@@ -96,6 +97,40 @@ javascript_client() {
     else
         skip "the JavaScript client in a browser, LocalCopy, and examples/notes" "Chromium or Playwright cannot be installed here"
     fi
+}
+
+# Part of `clients`, which has installed both: the blocks of the guide for groups, and what a hostile member tries with them.
+group_guide() {
+    if [ ! -d node_modules/troupe-k2v ] || ! provide_python clients/python_js; then
+        skip "the guide for groups" "it needs both clients"
+        return
+    fi
+    # Nothing here signs in, so no provider is asked. The part `sign_in` has one.
+    local -x SITE=http://localhost SESSION_SECRET=secret OIDC_ISSUER=http://localhost OIDC_CLIENT_ID=id OIDC_CLIENT_SECRET=secret
+    mkdir groups
+    cp "release/troupe-k2v-$version.tgz" groups
+    (
+        cd groups
+        try_examples docs/how-to/groups.md py "$python"
+        try_examples docs/how-to/groups.md
+        blocks docs/how-to/groups.md py,backend >backend.py
+        blocks docs/how-to/groups.md js >static/group.js
+        PYTHONPATH=. "$python" "$root/tests/clients/groups/members.py"
+    )
+}
+
+# In the long tier: the backend of the guide for groups, with Canaille as its provider of OpenID Connect.
+sign_in() {
+    if ! provide_python clients/groups; then
+        skip "signing in with OpenID Connect" "pip cannot install Canaille here"
+        return
+    fi
+    program
+    start_node "$scratch/dev" "$programs/troupe" dev
+    eval "$(grep '^export ' "$node_output")"
+    blocks docs/how-to/groups.md py,backend >"$scratch/backend.py"
+    PYTHONPATH=$scratch:$root/client/python/src "$python" -B tests/clients/groups/sign_in.py
+    stop_node
 }
 
 # Part of `clients`. The copy of the example finds the client in the folder above it, and Yjs through $NODE_PATH.
