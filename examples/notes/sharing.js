@@ -1,10 +1,14 @@
 // Who may open which notebook. A notebook is named `OWNER/TITLE`, and its members get credentials
 // for the prefix `notebooks/OWNER/TITLE/`. No name holds a slash, so no prefix begins with another.
 //
+// All notes of a notebook are in one partition, because its members edit the same texts. So whoever
+// may write can change or delete any note, and no note proves its author. For entries that belong
+// to one member, use the layout of docs/how-to/groups.md instead.
+//
 // The partition `access` lies outside all of these prefixes. Its items are:
 //
-//   member/USER/OWNER/TITLE   `member` if the user may open the notebook. A guest is `invited` at
-//                             first, and an owner is `deleting` at last
+//   member/USER/OWNER/TITLE   `{ state, mayWrite }`. The state is `member` if the user may open the
+//                             notebook. A guest is `invited` at first, an owner `deleting` at last
 //   guest/OWNER/TITLE/USER    the same for a guest, for the owner's list
 //   count/USER                how many notebooks the user owns
 
@@ -13,11 +17,12 @@ import { Bucket, NEVER, PreconditionFailed } from 'troupe-k2v'
 /** A removed account or an old password is of use for at most this long. */
 const CREDENTIALS_SECONDS = 600
 /**
- * For each notebook, and all its members together. A typist sends the whole note about five times a
- * second, in base64, and each device receives it. For 30 kB and two devices, that is 600 kB/s.
+ * For each user, over all notebooks. A typist sends the whole note about five times a second, in
+ * base64, and each device receives it. For 30 kB and two devices, that is 600 kB/s.
  */
-const LIMITS = { requestsPerSecond: 50, bytesPerSecond: 2_000_000, storedBytes: 200_000 }
-/** Each notebook has its own limits, so their number bounds what a user can store. */
+const RATES = { requestsPerSecond: 50, bytesPerSecond: 2_000_000 }
+const NOTEBOOK_BYTES_MAX = 200_000
+/** This bounds what a user can store. */
 const NOTEBOOKS_MAX = 50
 
 const kv = Bucket.fromEnv()
@@ -48,13 +53,13 @@ async function account(user) {
 
   const notebooks = {}
   const invitations = []
-  for (const [name, state] of await statesUnder(`member/${user}/`)) {
-    if (state === 'invited') invitations.push(name)
-    else notebooks[name] = { state, guests: [] }
+  for (const [name, share] of await sharesUnder(`member/${user}/`)) {
+    if (share.state === 'invited') invitations.push({ name, mayWrite: share.mayWrite })
+    else notebooks[name] = { ...share, guests: [] }
   }
-  for (const [key, state] of await statesUnder(`guest/${user}/`)) {
+  for (const [key, share] of await sharesUnder(`guest/${user}/`)) {
     const [title, guest] = key.split('/')
-    notebooks[`${user}/${title}`]?.guests.push({ guest, state })
+    notebooks[`${user}/${title}`]?.guests.push({ guest, ...share })
   }
   return { user, notebooks, invitations }
 }
@@ -64,21 +69,25 @@ async function credentials(user, { owner, title, forUser = user }) {
   if (forUser !== user) throw new Refusal(403, 'Another user is signed in.')
 
   const notebook = nameOf(owner, title)
-  // They are issued before the check. So a withdrawal either fails the check, or revokes them.
-  const issued = await kv.delegate({
+  const policy = {
     prefix: `notebooks/${notebook}/`,
-    write: true,
+    // The store tells users apart by it: for their rates, in its console, and for a revocation.
+    subject: user,
     expiresIn: CREDENTIALS_SECONDS,
-    ...LIMITS,
-  })
-  await checkMember(user, notebook)
-  return issued
+    ...RATES,
+  }
+  // They are issued before the check. So a withdrawal either fails the check, or revokes them.
+  const toRead = await kv.delegate(policy)
+  const toWrite = await kv.delegate({ ...policy, write: true, storedBytes: NOTEBOOK_BYTES_MAX })
+  const membership = await checkMember(user, notebook)
+  return membership.json().mayWrite ? toWrite : toRead
 }
 
 async function create(user, { title }) {
+  const ownership = { state: 'member', mayWrite: true }
   try {
     await access.transact([
-      { sortKey: `member/${user}/${nameOf(user, title)}`, set: 'member', condition: 'absent' },
+      { sortKey: `member/${user}/${nameOf(user, title)}`, set: ownership, condition: 'absent' },
       { sortKey: `count/${user}`, add: 1, max: NOTEBOOKS_MAX },
     ])
   } catch (error) {
@@ -91,31 +100,38 @@ async function create(user, { title }) {
 /** Invites a guest, who gets no credentials before accepting. */
 async function share(user, request) {
   const { notebook, guest, ownership } = await checkShare(user, request)
+  const { mayWrite } = request
+  if (typeof mayWrite !== 'boolean') throw new Refusal(400, '`mayWrite` must be true or false.')
   // A mistyped name must not give the notebook to a future account.
   if (!(await has(`count/${guest}`))) throw new Refusal(404, `${guest} has never signed in.`)
 
   // Nothing changes if the guest has a share already, or if a deletion has begun since the check.
+  const invitation = { state: 'invited', mayWrite }
+  const listed = `guest/${notebook}/${guest}`
   await tryTransact([
     { sortKey: ownership.sortKey, condition: ownership.etag },
-    { sortKey: `member/${guest}/${notebook}`, set: 'invited', condition: 'absent' },
-    { sortKey: `guest/${notebook}/${guest}`, set: 'invited' },
+    { sortKey: `member/${guest}/${notebook}`, set: invitation },
+    { sortKey: listed, set: invitation, condition: 'absent' },
   ])
+  if ((await shareAt(listed))?.mayWrite === !mayWrite) {
+    throw new Refusal(409, `${guest} has other rights here: stop sharing first.`)
+  }
 }
 
 async function accept(user, { owner, title }) {
   const notebook = nameOf(owner, title)
-  const isAccepted = await tryTransact([
-    { sortKey: `member/${user}/${notebook}`, set: 'member', condition: 'exists' },
-    { sortKey: `guest/${notebook}/${user}`, set: 'member', condition: 'exists' },
+  const invitation = await access.get(`member/${user}/${notebook}`)
+  const accepted = invitation.exists && { ...invitation.json(), state: 'member' }
+  const isAccepted = accepted && await tryTransact([
+    { sortKey: invitation.sortKey, set: accepted, condition: invitation.etag },
+    { sortKey: `guest/${notebook}/${user}`, set: accepted, condition: 'exists' },
   ])
   if (!isAccepted) throw new Refusal(403, 'You are not invited to this notebook.')
 }
 
 /** Also declines an invitation. */
 async function leave(user, { owner, title }) {
-  const notebook = nameOf(owner, title)
-  // A stranger must not be able to revoke the members' credentials.
-  if (await has(`guest/${notebook}/${user}`)) await endShare(notebook, user)
+  await endShare(nameOf(owner, title), user)
 }
 
 async function withdraw(user, request) {
@@ -126,8 +142,9 @@ async function withdraw(user, request) {
 async function deleteNotebook(user, { title }) {
   const notebook = nameOf(user, title)
   const sortKey = `member/${user}/${notebook}`
-  if (!(await tryTransact([{ sortKey, set: 'deleting', condition: 'exists' }]))) return
-  for (const [guest] of await statesUnder(`guest/${notebook}/`)) {
+  const deleting = { state: 'deleting', mayWrite: true }
+  if (!(await tryTransact([{ sortKey, set: deleting, condition: 'exists' }]))) return
+  for (const [guest] of await sharesUnder(`guest/${notebook}/`)) {
     await access.transact([
       { sortKey: `member/${guest}/${notebook}`, delete: true },
       { sortKey: `guest/${notebook}/${guest}`, delete: true },
@@ -149,16 +166,24 @@ async function deleteNotebook(user, { title }) {
 }
 
 async function endShare(notebook, guest) {
+  const listed = `guest/${notebook}/${guest}`
+  // This check also keeps an owner from ending their own membership.
+  if (!(await has(listed))) return
   const membership = `member/${guest}/${notebook}`
   await access.delete(membership)
-  // This ends the credentials of all members. Those who remain get new ones.
-  await kv.revoke(`notebooks/${notebook}/`)
-  await removeHiddenWrites(`notebooks/${notebook}/`)
 
-  // The owner sees the guest until these steps have succeeded, or if there is a new share by now.
-  await access.transact([
+  // Only a guest who has accepted is revoked. Otherwise any owner could disturb any user.
+  const share = await shareAt(listed)
+  if (share?.state === 'member') {
+    // The other members notice nothing. The guest's page gets new credentials for other notebooks.
+    await kv.revoke({ subject: guest })
+    if (share.mayWrite) await removeHiddenWrites(`notebooks/${notebook}/`)
+  }
+
+  // The owner sees the guest, and can try again, until these steps have succeeded.
+  await tryTransact([
     { sortKey: membership, condition: 'absent' },
-    { sortKey: `guest/${notebook}/${guest}`, delete: true },
+    { sortKey: listed, delete: true },
   ])
 }
 
@@ -184,7 +209,7 @@ async function checkShare(user, { title, guest }) {
 
 async function checkMember(user, notebook) {
   const membership = await access.get(`member/${user}/${notebook}`)
-  if (membership.exists && membership.text() === 'member') return membership
+  if (membership.exists && membership.json().state === 'member') return membership
   throw new Refusal(403, 'This notebook is not shared with you.')
 }
 
@@ -207,13 +232,18 @@ async function has(key) {
   return (await access.get(key)).exists
 }
 
+async function shareAt(key) {
+  const item = await access.get(key)
+  return item.exists ? item.json() : undefined
+}
+
 /** Pairs of the rest of a key, and its value. */
-async function statesUnder(prefix) {
-  const states = []
+async function sharesUnder(prefix) {
+  const shares = []
   for await (const item of access.items({ prefix })) {
-    states.push([item.sortKey.slice(prefix.length), item.text()])
+    shares.push([item.sortKey.slice(prefix.length), item.json()])
   }
-  return states
+  return shares
 }
 
 /** Returns false if a condition does not hold. */

@@ -1,4 +1,5 @@
 // Shows the notes of a `LocalCopy` as cards. Each item is a Yjs document with a title and a body.
+// A third text is not empty while the note is in the trash, so that this merges like any edit.
 
 import { partitionOf } from './backend.js'
 import { Field } from './field.js'
@@ -19,17 +20,18 @@ export class Notebook {
   #lastTask = Promise.resolve()
   #onChange
 
-  static async open(user, name, onChange) {
-    const copy = await LocalCopy.open(partitionOf(user, ...name.split('/')), {
-      user,
-      // A deleted note has no values, so an edit wins over a deletion.
-      merge: (_base, local, remote) => mergeValues([...local.values, ...remote.values]),
-    })
-    return new Notebook(copy, onChange)
+  static async open(user, name, mayWrite, onChange) {
+    // A deleted note has no values, so an edit wins over a deletion.
+    const merge = (_base, local, remote) => mergeValues([...local.values, ...remote.values])
+    // A copy stores what it has merged, which a reader may not.
+    const options = mayWrite ? { user, merge } : { user }
+    const copy = await LocalCopy.open(partitionOf(user, ...name.split('/')), options)
+    return new Notebook(copy, mayWrite, onChange)
   }
 
-  constructor(copy, onChange) {
+  constructor(copy, mayWrite, onChange) {
     this.copy = copy
+    this.mayWrite = mayWrite
     this.#onChange = onChange
     copy.addEventListener('change', ({ keys }) => {
       this.hasBeenLive ||= copy.status.live
@@ -42,6 +44,10 @@ export class Notebook {
     return [...this.#cards.values()].some((card) => card.unsavedEdits > 0)
   }
 
+  get trashedCount() {
+    return [...this.#cards.values()].filter((card) => card.isTrashed).length
+  }
+
   get largestUnsentBytes() {
     return Math.max(0, ...[...this.#cards.values()].map((card) => card.unsentBytes))
   }
@@ -50,6 +56,7 @@ export class Notebook {
   show() {
     if (this.#element) return this.#element
     this.#element = document.createElement('section')
+    this.#element.classList.toggle('read-only', !this.mayWrite)
     this.#inTurn(async () => {
       for (const [id] of await this.copy.entries({ reverse: true })) this.#schedule(id)
     })
@@ -58,6 +65,7 @@ export class Notebook {
 
   addNote() {
     const card = this.#addCard(newId())
+    card.element.hidden = false
     card.element.querySelector('input').focus()
     this.#save(card)
   }
@@ -135,11 +143,12 @@ export class Notebook {
   }
 
   #addCard(id) {
-    const card = new Card(id, () => this.#save(card))
+    const card = new Card(id, this.mayWrite, () => this.#save(card))
     card.element.addEventListener('compositionend', () => this.#schedule(id))
-    card.element.querySelector('.delete').onclick = () => {
-      // A typist reaches this button with Tab, and presses it with the next space.
-      if (confirm('Delete this note?')) this.#inTurn(() => this.#delete(id))
+    card.element.querySelector('.erase').onclick = () => {
+      if (confirm('Delete this note for everybody? This cannot be undone.')) {
+        this.#inTurn(() => this.#delete(id))
+      }
     }
     card.element.querySelector('.damage button').onclick = () => {
       this.#inTurn(() => this.#reconcile(id, { discardUnreadable: true }))
@@ -167,14 +176,25 @@ class Card {
   /** Where its edits go while its own item is damaged. */
   spareId = newId()
   #doc = new Y.Doc()
+  #trash = this.#doc.getText('trash')
   #fields
+  #mayWrite
 
-  constructor(id, onEdit) {
+  constructor(id, mayWrite, onEdit) {
     this.id = id
+    this.#mayWrite = mayWrite
     this.#fields = [
       new Field(this.element.querySelector('input'), this.#doc.getText('title'), onEdit),
       new Field(this.element.querySelector('textarea'), this.#doc.getText('body'), onEdit),
     ]
+    this.element.querySelector('.delete').onclick = () => {
+      this.#trash.insert(0, 'x')
+      onEdit()
+    }
+    this.element.querySelector('.restore').onclick = () => {
+      this.#trash.delete(0, this.#trash.length)
+      onEdit()
+    }
 
     this.element.dataset.id = id
     const sum = [...id].reduce((sum, character) => sum + character.charCodeAt(0), 0)
@@ -185,18 +205,26 @@ class Card {
     return Y.encodeStateAsUpdate(this.#doc)
   }
 
+  get isTrashed() {
+    return this.#trash.length > 0
+  }
+
   show(value, { isDamaged, isUnsent }) {
     this.element.classList.toggle('unsent', isUnsent)
     this.unsentBytes = isUnsent ? value.length : 0
     // The end of the composition shows the note again.
     if (this.#fields.some((field) => field.isComposing)) return
 
-    this.element.querySelector('.damage').hidden = !isDamaged
-    for (const field of this.#fields) field.element.readOnly = isDamaged
-
     const selections = this.#fields.map((field) => field.selection)
     Y.applyUpdate(this.#doc, value)
     this.#fields.forEach((field, at) => field.redraw(selections[at]))
+
+    // Only now is it known whether the card belongs into the trash.
+    this.element.hidden = false
+    this.element.classList.toggle('trashed', this.isTrashed)
+    this.element.classList.toggle('damaged', isDamaged)
+    const isReadOnly = isDamaged || this.isTrashed || !this.#mayWrite
+    for (const field of this.#fields) field.element.readOnly = isReadOnly
   }
 }
 

@@ -2,6 +2,7 @@
 // what this browser knew last, so only the first visit waits for the network.
 
 import { call, isSignedOut, Unreachable } from './backend.js'
+import { LocalCopy } from './libraries.js'
 import { Notebook } from './notebook.js'
 
 /** How soon a visible page shows an invitation. */
@@ -11,15 +12,17 @@ const LARGE_NOTE_KB = 10
 
 const element = (id) => document.getElementById(id)
 let user = localStorage.getItem('user')
-/** By `OWNER/TITLE`, each notebook's `guests` and `state`: that of sharing.js, or `gone`. */
+/** By `OWNER/TITLE`, each notebook as sharing.js lists it. Its `state` may also be `gone`. */
 let known = remembered()
 /** By the same names. All notebooks sync, whichever is shown. */
 const opened = new Map()
-/** The names of the notebooks that the user may accept. They have no copy until then. */
+/** The notebooks that the user may accept. They have no copy until then. */
 let invitations = []
 let refreshes = 0
 /** Why the last refresh has failed. */
 let accountError
+/** Whether the notes were removed from this device, so that nothing may be stored again. */
+let isForgotten = false
 
 function remembered() {
   return JSON.parse(localStorage.getItem(`notebooks of ${user}`)) ?? {}
@@ -48,7 +51,7 @@ function select(notebook) {
 async function refresh() {
   const number = ++refreshes
   const [{ value: account, reason }] = await Promise.allSettled([call('account')])
-  if (number !== refreshes) return
+  if (number !== refreshes || isForgotten) return
   accountError = reason
   showStatus()
   if (!account) return
@@ -62,7 +65,7 @@ async function refresh() {
   user = account.user
   const before = JSON.stringify([known, invitations])
   known = remembered()
-  for (const name in known) known[name] = { state: 'gone', guests: [] }
+  for (const name in known) known[name] = { ...known[name], state: 'gone', guests: [] }
   Object.assign(known, account.notebooks)
   invitations = account.invitations
   if (JSON.stringify([known, invitations]) !== before) openAll()
@@ -81,8 +84,12 @@ async function keepRefreshing() {
 }
 
 function openAll() {
-  // This tab or another has removed these, which has closed their copies.
-  for (const name of opened.keys()) if (!known[name]) opened.delete(name)
+  // A notebook was removed from this device, or has been shared anew with other rights.
+  for (const [name, notebook] of opened) {
+    if (!notebook || notebook.mayWrite === known[name]?.mayWrite) continue
+    notebook.copy.close()
+    opened.delete(name)
+  }
   for (const name in known) if (!opened.has(name)) open(name).catch(complain)
   showNotebooks()
 }
@@ -90,27 +97,27 @@ function openAll() {
 async function open(name) {
   // The name is taken at once, so that a refresh does not open a second copy.
   opened.set(name, undefined)
-  const notebook = await Notebook.open(user, name, showStatus)
+  const notebook = await Notebook.open(user, name, known[name].mayWrite, showStatus)
   opened.set(name, notebook)
-  showNotebooks()
+  openAll()
 }
 
 function showNotebooks() {
   const name = selected()
   const notebook = opened.get(name)
-  const { state, guests = [] } = known[name] ?? {}
+  const { state, mayWrite, guests = [] } = known[name] ?? {}
   const isOwn = name?.startsWith(`${user}/`)
 
   element('user').textContent = user ?? ''
   element('notebooks').replaceChildren(...Object.keys(known).sort().map(option))
   element('notebooks').value = name
-  element('guests').replaceChildren(...guests.map(guestButton))
+  element('guests').replaceChildren(...guests.map(guestRow))
   element('invitations').replaceChildren(...invitations.map(invitationRow))
 
-  element('share').hidden = !isOwn || state !== 'member'
+  element('sharing').hidden = !isOwn || state !== 'member'
   element('leave').hidden = isOwn || state !== 'member'
   element('delete').hidden = !isOwn || state === 'gone'
-  element('new').hidden = !notebook || state !== 'member'
+  element('new').hidden = !notebook || state !== 'member' || !mayWrite
   element('remove').hidden = !notebook || state !== 'gone'
 
   // Attaching the cards again would take the focus from them.
@@ -128,19 +135,27 @@ function option(name) {
   return new Option(owner === user ? title : `${title} (${owner})`, name)
 }
 
-function guestButton({ guest, state }) {
-  const label = state === 'invited' ? `Cancel ${guest}'s invitation` : `Stop sharing with ${guest}`
-  return button(label, () => change('withdraw', selected(), guest))
+function guestRow({ guest, state, mayWrite }) {
+  const isInvited = state === 'invited'
+  const text = `${guest} ${isInvited ? 'is invited to' : 'can'} ${mayWrite ? 'edit' : 'read'}`
+  const label = isInvited ? 'Cancel' : 'Stop sharing'
+  return row(text, button(label, () => change('withdraw', selected(), { guest })))
 }
 
-function invitationRow(name) {
+function invitationRow({ name, mayWrite }) {
   const { owner, title } = partsOf(name)
-  const text = document.createElement('span')
-  text.textContent = `${owner} invites you to “${title}”`
+  return row(
+    `${owner} invites you to ${mayWrite ? 'edit' : 'read'} “${title}”`,
+    button('Accept', () => change('accept', name).then(() => select(name))),
+    button('Decline', () => change('leave', name)),
+  )
+}
 
+function row(text, ...buttons) {
+  const label = document.createElement('span')
+  label.textContent = text
   const row = document.createElement('li')
-  const accept = button('Accept', () => change('accept', name).then(() => select(name)))
-  row.append(text, accept, button('Decline', () => change('leave', name)))
+  row.append(label, ...buttons)
   return row
 }
 
@@ -151,14 +166,29 @@ function button(label, work) {
   return button
 }
 
+function showMenu(isOpen) {
+  element('menu').hidden = !isOpen
+  element('more').ariaExpanded = isOpen
+}
+
+/** style.css chooses the cards by this class. */
+function showTrash(isOpen) {
+  element('notes').classList.toggle('trash', isOpen)
+  element('trash').ariaPressed = isOpen
+  element('empty').textContent = isOpen ? 'The trash is empty.' : 'No notes yet.'
+}
+
 function showStatus() {
   const notebook = opened.get(selected())
+  const trashed = notebook?.trashedCount
+  element('trash').textContent = trashed ? `Trash (${trashed})` : 'Trash'
+
   const text = statusText(notebook)
   const status = element('status')
   if (status.textContent !== text) status.textContent = text
   // The message has the request id, by which an operator finds the request.
   status.title = notebook?.copy.status.error?.message ?? ''
-  status.classList.toggle('saved', text === 'Saved')
+  status.classList.toggle('saved', text === 'Saved' || text === 'Read only')
   element('notes').classList.toggle('failing', Boolean(notebook?.copy.status.error))
   element('sign-in').hidden = !isSignedOut
 }
@@ -178,8 +208,11 @@ function statusText(notebook) {
 
 function failureText({ offline, unsent, error }) {
   if (!error) return undefined
-  if (error.code === 'SlowDown') return 'Slowed down: edits wait for this notebook’s rate limit'
-  if (error.code === 'QuotaExceeded') return 'This notebook is full: shorten or delete a note'
+  if (error.code === 'SlowDown') return 'Slowed down: edits wait for your rate limit'
+  if (error.code === 'QuotaExceeded') {
+    return 'This notebook is full: shorten notes, or delete for good'
+  }
+  if (error.code === 'AccessDenied') return 'Read only: your earlier edits stay on this device'
   if (error.code === 'MaybeSent') return 'A note is held back: edit it to send it'
 
   // A copy that gets no credentials counts as offline, although the server may have said why.
@@ -194,7 +227,8 @@ function progressText(notebook) {
   if (kB >= LARGE_NOTE_KB) return `Sending a large note whole (${kB} kB)`
   if (!live && notebook.hasBeenLive) return 'Catching up: the notebook or the network is busy'
   if (unsent || notebook.isSaving) return 'Saving'
-  return live ? 'Saved' : 'Connecting'
+  if (!live) return 'Connecting'
+  return notebook.mayWrite ? 'Saved' : 'Read only'
 }
 
 function complain(error) {
@@ -210,15 +244,23 @@ function action(work) {
   }
 }
 
-async function change(verb, name, guest) {
-  await call(verb, { ...partsOf(name), guest })
+async function change(verb, name, details) {
+  await call(verb, { ...partsOf(name), ...details })
   await refresh()
+}
+
+function confirmDiscard() {
+  return confirm('Some edits exist only on this device. Discard them?')
 }
 
 function mayDiscard(name) {
   const notebook = opened.get(name)
   const hasEdits = notebook.isSaving || notebook.copy.status.unsent > 0
-  return !hasEdits || confirm('Some edits exist only on this device. Discard them?')
+  return !hasEdits || confirmDiscard()
+}
+
+function isSaving() {
+  return [...opened.values()].some((notebook) => notebook?.isSaving)
 }
 
 async function removeFromDevice(name) {
@@ -228,7 +270,21 @@ async function removeFromDevice(name) {
   openAll()
 }
 
-element('new').onclick = () => opened.get(selected()).addNote()
+/** Every tab leaves, because an open page would fetch the notes again. */
+function forgetUser() {
+  isForgotten = true
+  localStorage.removeItem('user')
+  localStorage.removeItem(`notebooks of ${user}`)
+  location.replace('removed.html')
+}
+
+element('new').onclick = () => {
+  showMenu(false)
+  showTrash(false)
+  opened.get(selected()).addNote()
+}
+element('more').onclick = () => showMenu(element('menu').hidden)
+element('trash').onclick = () => showTrash(element('trash').ariaPressed === 'false')
 element('notebooks').onchange = ({ target }) => select(target.value)
 
 element('create').onsubmit = action(async (form) => {
@@ -240,7 +296,11 @@ element('create').onsubmit = action(async (form) => {
 })
 
 element('share').onsubmit = action(async (form) => {
-  await change('share', selected(), form.elements.guest.value.trim())
+  const { guest, rights } = form.elements
+  await change('share', selected(), {
+    guest: guest.value.trim(),
+    mayWrite: rights.value === 'edit',
+  })
   form.reset()
 })
 
@@ -263,18 +323,34 @@ element('remove').onclick = action(async () => {
   if (mayDiscard(selected())) await removeFromDevice(selected())
 })
 
-addEventListener('beforeunload', (event) => {
-  if ([...opened.values()].some((notebook) => notebook?.isSaving)) event.preventDefault()
+element('forget').onclick = action(async () => {
+  const copies = await LocalCopy.listAll({ user })
+  const hasEdits = isSaving() || copies.some(({ unsent }) => unsent > 0)
+  if (hasEdits && !confirmDiscard()) return
+  // If another tab has made the first edit meanwhile, this fails and erases nothing.
+  await LocalCopy.eraseAll({ user, discardUnsent: hasEdits })
+  forgetUser()
 })
-addEventListener('storage', () => {
+
+addEventListener('beforeunload', (event) => {
+  if (isSaving() && !isForgotten) event.preventDefault()
+})
+addEventListener('storage', ({ key, newValue }) => {
+  if (isForgotten || (key === 'user' && newValue === null)) return forgetUser()
   known = remembered()
   openAll()
 })
-addEventListener('hashchange', showNotebooks)
+addEventListener('hashchange', () => {
+  showMenu(false)
+  showTrash(false)
+  showNotebooks()
+})
+addEventListener('keydown', ({ key }) => key === 'Escape' && showMenu(false))
 addEventListener('focus', refresh)
 addEventListener('online', action(refresh))
 
 // A browser refuses the worker if it does not trust the certificate. The rest works without it.
 navigator.serviceWorker?.register('offline.js').catch(console.warn)
+showTrash(false)
 openAll()
 keepRefreshing()

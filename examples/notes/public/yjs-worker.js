@@ -17,7 +17,7 @@ postMessage('ready')
 
 function load(values) {
   const doc = new Y.Doc()
-  const texts = [doc.getText('title'), doc.getText('body')]
+  const texts = ['title', 'body', 'trash'].map((name) => doc.getText(name))
   for (const value of values) {
     if (!Y.decodeUpdate(value).structs.every(isPlainText)) throw new Error('it is not plain text')
     Y.applyUpdate(doc, value)

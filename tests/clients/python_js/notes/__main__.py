@@ -34,12 +34,14 @@ def main(kind: str, folder: str, picture_file: str | None = None) -> None:
         stories.a_notebook_is_shared(site, ann, bob)
         typists.edit_together(ann, bob)
         stories.offline_edits_are_merged(ann, bob)
+        stories.the_trash_keeps_a_note_with_its_late_edit(ann, bob)
         if picture_file:
             picture.take(devices, picture_file)
         stories.a_tab_opens_on_a_silent_network(site, ann, bob)
         attacks.an_identity_cannot_be_forged(site)
         attacks.another_site_cannot_call(site)
         attacks.a_share_opens_nothing_else(site, bob)
+        attacks.an_owner_cannot_revoke_a_stranger(site, bob)
         if kind == "compose":
             attacks.a_damaged_value_can_be_discarded(ann, bob)
             attacks.text_that_is_typed_into_a_damaged_note_is_saved(ann, bob)
@@ -47,11 +49,15 @@ def main(kind: str, folder: str, picture_file: str | None = None) -> None:
         else:
             stories.a_developer_sees_edited_files(site, ann)
         stories.a_share_is_withdrawn(site, ann, bob)
-        stories.limits_are_shown(bob)
+        stories.a_reader_cannot_write(site, ann, bob)
+        stories.notes_are_removed_from_a_device(site, ann)
         if kind == "compose":
             stories.a_notebook_is_declined_left_and_deleted(site, ann, bob)
             stories.edits_arrive_once_a_share_returns(site, ann, bob)
             stories.the_page_follows_a_change_of_user(bob)
+        # Bob is slowed down from here on.
+        stories.limits_are_shown(bob)
+        if kind == "compose":
             stories.notes_and_accounts_outlast_their_containers(site, devices)
             stories.a_removed_account_is_signed_out(site, bob)
             stories.the_guide_restores_accounts_and_opens_the_console(site, devices)

@@ -5,7 +5,7 @@ import json
 from playwright.sync_api import Page, expect
 
 from .sites import Site
-from .stories import HOME, KEEP_CREDENTIALS, READ, card, confirm, status, text, write
+from .stories import HOME, KEEP_CREDENTIALS, READ, card, cards, delete, status, text, write
 
 STORE = "([id, bytes]) => kept.partition('notebooks/ann/Home/notes').set(id, new Uint8Array(bytes))"
 # Yjs updates by the client 1.
@@ -44,7 +44,7 @@ def another_site_cannot_call(site: Site) -> None:
 
 def a_share_opens_nothing_else(site: Site, bob: Page) -> None:
     account = json.loads(site.send("an", "/api/account")[1])
-    assert account["notebooks"] == {"an/Notes": {"state": "member", "guests": []}}
+    assert account["notebooks"] == {"an/Notes": {"state": "member", "mayWrite": True, "guests": []}}
     for title in ("Notes", "Hom"):
         assert site.status("bob", "/api/credentials", {"owner": "ann", "title": title}) == 403, title
     for title in ("", "Home/", "../ann/Notes", "Home\n", "\ud800", ["Home"], None, "x" * 2000):
@@ -53,15 +53,24 @@ def a_share_opens_nothing_else(site: Site, bob: Page) -> None:
         assert site.status("bob", f"/api/{call}", {**HOME, "guest": "an"}) == 403, call
         assert site.status("ann", f"/api/{call}", {**HOME, "guest": "ann"}) == 400, call
 
+    assert site.status("ann", "/api/share", {**HOME, "guest": "an", "mayWrite": "no"}) == 400
+
     bob.evaluate(KEEP_CREDENTIALS, HOME)
     assert site.status("an", "/api/accept", HOME) == 403
     # None of these changes anything.
     for user, call in (("an", "leave"), ("ann", "leave"), ("bob", "delete"), ("ann", "share")):
-        assert site.status(user, f"/api/{call}", {**HOME, "guest": "bob"}) == 200, call
+        assert site.status(user, f"/api/{call}", {**HOME, "guest": "bob", "mayWrite": True}) == 200, call
     assert site.status("bob", "/api/credentials", HOME) == 200
     assert bob.evaluate(READ, "notebooks/ann/Home/notes") == "allowed"
     for partition in ("notebooks/ann/Notes/notes", "notebooks/ann/Homework/notes", "access"):
         assert bob.evaluate(READ, partition) == "AccessDenied", partition
+
+
+def an_owner_cannot_revoke_a_stranger(site: Site, bob: Page) -> None:
+    bob.evaluate(KEEP_CREDENTIALS, HOME)
+    for call in ("withdraw", "share", "withdraw"):
+        assert site.status("an", f"/api/{call}", {"title": "Notes", "guest": "bob", "mayWrite": True}) == 200, call
+    assert bob.evaluate(READ, "notebooks/ann/Home/notes") == "allowed"
 
 
 def a_damaged_value_can_be_discarded(ann: Page, bob: Page) -> None:
@@ -70,8 +79,7 @@ def a_damaged_value_can_be_discarded(ann: Page, bob: Page) -> None:
 
 
 def text_that_is_typed_into_a_damaged_note_is_saved(ann: Page, bob: Page) -> None:
-    cards = ann.locator("article")
-    count = cards.count()
+    count = cards(ann).count()
     write(ann, "Hit", "a")
     method = ann.context.new_cdp_session(ann)
     method.send("Input.imeSetComposition", {"text": "b", "selectionStart": 1, "selectionEnd": 1})
@@ -82,13 +90,14 @@ def text_that_is_typed_into_a_damaged_note_is_saved(ann: Page, bob: Page) -> Non
     write(bob, "Later", "x")
     expect(text(ann, 0)).to_have_value("x")
     method.send("Input.insertText", {"text": "bc"})
-    expect(bob.locator("article")).to_have_count(count + 3)
+    expect(cards(bob)).to_have_count(count + 3)
     assert "abc" in [text(bob, at).input_value() for at in range(3)]
 
-    for left in (2, 1, 0):
-        confirm(card(ann, 0).locator(".delete"))
-        expect(cards).to_have_count(count + left)
-    expect(bob.locator("article")).to_have_count(count)
+    ann.get_by_role("button", name="Keep only what is shown").click()
+    expect(cards(ann)).to_have_count(count + 3)
+    for _ in range(3):
+        delete(ann, 0)
+    expect(cards(bob)).to_have_count(count)
 
 
 def a_costly_value_is_given_up(ann: Page, bob: Page) -> None:

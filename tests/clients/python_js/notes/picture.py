@@ -4,7 +4,7 @@ import base64
 
 from playwright.sync_api import Page, expect
 
-from .stories import Devices, notebooks, status, text
+from .stories import Devices, cards, notebooks, status, text
 
 STYLE = """<style>
   body { display: flex; gap: 24px; width: max-content; margin: 0 }
@@ -30,6 +30,6 @@ def take(devices: Devices, file: str) -> None:
 def open_home(devices: Devices, user: str, width: int, scheme: str) -> Page:
     page = devices.open(user, viewport={"width": width, "height": 480}, color_scheme=scheme, device_scale_factor=2)
     notebooks(page).select_option("ann/Home")
-    expect(page.locator("article")).to_have_count(2)
+    expect(cards(page)).to_have_count(2)
     expect(status(page)).to_have_text("Saved")
     return page

@@ -96,7 +96,7 @@ def an_address_is_a_name(site: Processes, service: Service, page: Page) -> None:
     service.sign_in(USER)
     page.goto(site.url)
     submit(page, "Share with", GUEST)
-    expect(page.get_by_text(f"Cancel {GUEST}'s invitation")).to_be_visible()
+    expect(page.get_by_text(f"{GUEST} is invited to read")).to_be_visible()
 
 
 def a_service_that_names_nobody_admits_nobody(site: Processes, service: Service) -> None:

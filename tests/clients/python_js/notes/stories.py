@@ -15,6 +15,7 @@ KEEP_CREDENTIALS = """async (notebook) => {
   window.kept = new Bucket({ bucket: 'notes', endpoints: location.origin, credentials })
 }"""
 READ = "(key) => kept.partition(key).get('any').then(() => 'allowed', (error) => error.code)"
+WRITE = "(key) => kept.partition(key).set('any', 'x').then(() => 'allowed', (error) => error.code)"
 HIDE_WRITES = """async () => {
   await kept.partition('notebooks/ann/Home/junk').set('a', 'x')
   const notes = kept.partition('notebooks/ann/Home/notes')
@@ -56,11 +57,15 @@ def status(page: Page) -> Locator:
 
 
 def notebooks(page: Page) -> Locator:
-    return page.get_by_role("combobox")
+    return page.get_by_role("combobox", name="Notebook")
+
+
+def cards(page: Page) -> Locator:
+    return page.locator("article:visible")
 
 
 def card(page: Page, index: int) -> Locator:
-    return page.locator("article").nth(index)
+    return cards(page).nth(index)
 
 
 def text(page: Page, index: int) -> Locator:
@@ -73,9 +78,26 @@ def write(page: Page, title: str, body: str) -> None:
     text(page, 0).fill(body)
 
 
+def menu(page: Page) -> Locator:
+    """Opens it, if it is closed."""
+    if page.locator("#menu").is_hidden():
+        page.get_by_role("button", name="Menu").click()
+    return page.locator("#menu")
+
+
 def submit(page: Page, label: str, value: str) -> None:
-    page.get_by_label(label).fill(value)
+    menu(page).get_by_label(label).fill(value)
     page.keyboard.press("Enter")
+
+
+def delete(page: Page, index: int) -> None:
+    count = cards(page).count()
+    card(page, index).get_by_role("button", name="Delete").click()
+    expect(cards(page)).to_have_count(count - 1)
+
+
+def toggle_trash(page: Page) -> None:
+    page.get_by_role("button", name="Trash").click()
 
 
 def answer_invitation(page: Page, answer: str) -> None:
@@ -104,17 +126,21 @@ def a_notebook_is_shared(site: Site, ann: Page, bob: Page) -> None:
 
     submit(ann, "Share with", "bbo")
     expect(ann.get_by_role("alert")).to_have_text("bbo has never signed in.")
+    menu(ann).get_by_label("Rights").select_option("to edit")
     submit(ann, "Share with", "bob")
-    expect(ann.get_by_text("Cancel bob's invitation")).to_be_visible()
+    expect(ann.get_by_text("bob is invited to edit")).to_be_visible()
 
     expect(bob.get_by_text("No notes yet")).to_be_visible()
-    expect(bob.get_by_text("ann invites you to “Home”")).to_be_visible()
+    expect(bob.get_by_text("ann invites you to edit “Home”")).to_be_visible()
     assert site.status("bob", "/api/credentials", HOME) == 403
     assert not has_copy(bob, "ann/Home")
     answer_invitation(bob, "Accept")
     expect(text(bob, 0)).to_have_value("Milk\nBread\nApples")
-    expect(bob.locator("article")).to_have_count(3)
+    expect(cards(bob)).to_have_count(3)
     assert has_copy(bob, "ann/Home")
+
+    # On a phone, the controls leave the screen to the notes.
+    assert card(bob, 0).bounding_box()["y"] < bob.viewport_size["height"] / 5
 
 
 def offline_edits_are_merged(ann: Page, bob: Page) -> None:
@@ -122,19 +148,36 @@ def offline_edits_are_merged(ann: Page, bob: Page) -> None:
     bob.context.set_offline(True)
     text(bob, 0).fill("Milk\nBread\nApples\nCoffee")
     expect(status(bob)).to_have_text("Offline, 1 note to send")
+    text(bob, 2).fill("Keep me")
+    expect(status(bob)).to_have_text("Offline, 2 notes to send")
     bob.reload()
-    expect(status(bob)).to_have_text("Offline, 1 note to send")
+    expect(status(bob)).to_have_text("Offline, 2 notes to send")
 
     text(ann, 0).fill("Oat milk\nBread\nApples")
-    confirm(card(ann, 2).get_by_role("button", name="Delete"))
+    delete(ann, 2)
     expect(status(ann)).to_have_text("Saved")
     expect(text(bob, 0)).to_have_value("Milk\nBread\nApples\nCoffee")
 
     bob.context.set_offline(False)
     for page in (bob, ann):
         expect(text(page, 0)).to_have_value("Oat milk\nBread\nApples\nCoffee")
-        expect(page.locator("article")).to_have_count(2)
+        expect(cards(page)).to_have_count(2)
         expect(status(page)).to_have_text("Saved")
+
+
+def the_trash_keeps_a_note_with_its_late_edit(ann: Page, bob: Page) -> None:
+    toggle_trash(ann)
+    expect(text(ann, 0)).to_have_value("Keep me")
+    expect(text(ann, 0)).not_to_be_editable()
+    card(ann, 0).get_by_role("button", name="Restore").click()
+    expect(ann.get_by_text("The trash is empty")).to_be_visible()
+    expect(text(bob, 2)).to_have_value("Keep me")
+
+    delete(bob, 2)
+    confirm(card(ann, 0).get_by_role("button", name="Delete for good"))
+    for page in (ann, bob):
+        expect(page.locator("article")).to_have_count(2)
+    toggle_trash(ann)
 
 
 def a_tab_opens_on_a_silent_network(site: Site, ann: Page, bob: Page) -> None:
@@ -175,12 +218,13 @@ def a_developer_sees_edited_files(site: Site, ann: Page) -> None:
 def a_share_is_withdrawn(site: Site, ann: Page, bob: Page) -> None:
     bob.evaluate(KEEP_CREDENTIALS, HOME)
     bob.evaluate(HIDE_WRITES)
-    ann.get_by_text("Stop sharing with bob").click()
-    expect(ann.get_by_text("Stop sharing with bob")).to_be_hidden()
+    ann.evaluate(KEEP_CREDENTIALS, HOME)
+    menu(ann).get_by_text("Stop sharing").click()
+    expect(ann.get_by_text("Stop sharing")).to_be_hidden()
     assert bob.evaluate(READ, "notebooks/ann/Home/notes") == "RevokedToken"
     assert site.status("bob", "/api/credentials", HOME) == 403
     expect(status(bob)).to_contain_text("No longer shared")
-    ann.evaluate(KEEP_CREDENTIALS, HOME)
+    # Ann's credentials from before the withdrawal still work.
     assert ann.evaluate(COUNT_HIDDEN_WRITES) == 0
 
     text(bob, 0).fill("Only Bob's")
@@ -196,6 +240,58 @@ def a_share_is_withdrawn(site: Site, ann: Page, bob: Page) -> None:
     assert questions, "an unsent edit was discarded without a question"
 
 
+def a_reader_cannot_write(site: Site, ann: Page, bob: Page) -> None:
+    submit(ann, "Share with", "bob")
+    expect(ann.get_by_text("bob is invited to read")).to_be_visible()
+    assert site.status("bob", "/api/accept", {**HOME, "mayWrite": True}) == 200
+    assert site.status("ann", "/api/share", {**HOME, "guest": "bob", "mayWrite": True}) == 409
+    bob.evaluate("dispatchEvent(new Event('focus'))")
+    notebooks(bob).select_option("ann/Home")
+
+    expect(status(bob)).to_have_text("Read only")
+    expect(text(bob, 1)).to_have_value("Only Ann's")
+    expect(text(bob, 1)).not_to_be_editable()
+    expect(bob.get_by_role("button", name=re.compile("New note|Delete"))).to_have_count(0)
+    bob.evaluate(KEEP_CREDENTIALS, HOME)
+    assert bob.evaluate(WRITE, "notebooks/ann/Home/notes") == "AccessDenied"
+
+    # The open page follows a change of rights.
+    assert site.status("ann", "/api/withdraw", {**HOME, "guest": "bob"}) == 200
+    assert site.status("ann", "/api/share", {**HOME, "guest": "bob", "mayWrite": True}) == 200
+    answer_invitation(bob, "Accept")
+    card(bob, 1).get_by_label("Title").fill("Porto")
+    expect(card(ann, 1).get_by_label("Title")).to_have_value("Porto")
+
+    confirm(menu(bob).get_by_text("Leave notebook"))
+    expect(notebooks(bob).locator("option")).to_have_text(["Notes"])
+
+
+def notes_are_removed_from_a_device(site: Site, ann: Page) -> None:
+    tab = ann.context.new_page()
+    tab.goto(ann.url)
+    expect(status(tab)).to_have_text("Saved")
+    ann.context.set_offline(True)
+    text(ann, 0).fill("Never sent")
+    expect(text(tab, 0)).to_have_value("Never sent")
+
+    with ann.expect_event("dialog") as question:
+        ann.once("dialog", lambda dialog: dialog.dismiss())
+        menu(ann).get_by_text("Remove all notes").click()
+    assert "only on this device" in question.value.message
+    assert has_copy(ann, "ann/Home")
+
+    confirm(menu(ann).get_by_text("Remove all notes"))
+    for page in (ann, tab):
+        expect(page.get_by_text("Your notes are removed")).to_be_visible()
+    assert not has_copy(ann, "ann/")
+    assert ann.evaluate("localStorage.length") == 0
+    tab.close()
+
+    ann.context.set_offline(False)
+    ann.goto(f"{site.url}/#notebook=ann/Home")
+    expect(text(ann, 0)).to_have_value("Oat milk\nBread\nApples\nCoffee")
+
+
 def a_notebook_is_declined_left_and_deleted(site: Site, ann: Page, bob: Page) -> None:
     trip = {"owner": "ann", "title": "Trip"}
     submit(ann, "New notebook", "Trip")
@@ -204,7 +300,7 @@ def a_notebook_is_declined_left_and_deleted(site: Site, ann: Page, bob: Page) ->
     write(ann, "Route", "Porto")
 
     def invite(answer: str) -> None:
-        assert site.status("ann", "/api/share", {**trip, "guest": "bob"}) == 200
+        assert site.status("ann", "/api/share", {**trip, "guest": "bob", "mayWrite": True}) == 200
         answer_invitation(bob, answer)
 
     invite("Decline")
@@ -213,14 +309,14 @@ def a_notebook_is_declined_left_and_deleted(site: Site, ann: Page, bob: Page) ->
     invite("Accept")
     expect(text(bob, 0)).to_have_value("Porto")
     bob.evaluate(KEEP_CREDENTIALS, trip)
-    confirm(bob.get_by_text("Leave notebook"))
+    confirm(menu(bob).get_by_text("Leave notebook"))
     expect(notebooks(bob).locator("option")).to_have_text(["Notes"])
     assert bob.evaluate(READ, "notebooks/ann/Trip/notes") == "RevokedToken"
 
     invite("Accept")
     expect(text(bob, 0)).to_have_value("Porto")
     bob.evaluate(KEEP_CREDENTIALS, trip)
-    confirm(ann.get_by_text("Delete notebook"))
+    confirm(menu(ann).get_by_text("Delete notebook"))
     expect(notebooks(ann).locator("option")).to_have_text(["Home", "Notes"])
     assert bob.evaluate(READ, "notebooks/ann/Trip/notes") == "RevokedToken"
     bob.evaluate("dispatchEvent(new Event('focus'))")
@@ -236,22 +332,25 @@ def a_notebook_is_declined_left_and_deleted(site: Site, ann: Page, bob: Page) ->
 
 
 def limits_are_shown(bob: Page) -> None:
+    notebooks(bob).select_option("bob/Notes")
+    expect(bob.get_by_text("No notes yet")).to_be_visible()
     write(bob, "Novel", "word " * 42_000)
     expect(status(bob)).to_contain_text("This notebook is full")
     expect(status(bob)).to_have_attribute("title", re.compile(r"QuotaExceeded.*\[request \S+\]"))
     text(bob, 0).fill("A short story")
     expect(status(bob)).to_have_text("Saved")
 
-    # One batch counts as the requests of almost half a minute.
-    bob.evaluate(KEEP_CREDENTIALS, {"owner": "bob", "title": "Notes"})
+    # One batch counts as the requests of almost half a minute. The rate is Bob's, in whichever notebook he uses it.
+    bob.evaluate("import('/backend.js').then(({ call }) => call('create', { title: 'Other' }))")
+    bob.evaluate(KEEP_CREDENTIALS, {"owner": "bob", "title": "Other"})
     with bob.expect_response(lambda response: "search" in response.url and response.ok):
-        bob.evaluate("void kept.read(Array(14_000).fill(['notebooks/bob/Notes/flood', 'a'])).catch(() => {})")
+        bob.evaluate("void kept.read(Array(14_000).fill(['notebooks/bob/Other/flood', 'a'])).catch(() => {})")
     text(bob, 0).fill("A poem")
     expect(status(bob)).to_contain_text("Slowed down")
 
 
 def edits_arrive_once_a_share_returns(site: Site, ann: Page, bob: Page) -> None:
-    share = {"title": "Home", "guest": "bob"}
+    share = {"title": "Home", "guest": "bob", "mayWrite": True}
     assert site.status("ann", "/api/share", share) == 200
     answer_invitation(bob, "Accept")
     expect(text(bob, 1)).to_have_value("Only Ann's")

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from playwright.sync_api import Page, expect
 
-from .stories import card, confirm, status, text, write
+from .stories import card, confirm, delete, status, text, toggle_trash, write
 
 
 def edit_together(ann: Page, bob: Page) -> None:
@@ -19,7 +19,10 @@ def edit_together(ann: Page, bob: Page) -> None:
     emoji_and_equal_letters_are_told_apart(ann, bob)
     a_large_note_stays_within_the_rate(ann, bob)
     a_wait_is_explained(ann, bob)
-    confirm(card(ann, 0).get_by_role("button", name="Delete"))
+    delete(ann, 0)
+    toggle_trash(ann)
+    confirm(card(ann, 0).get_by_role("button", name="Delete for good"))
+    toggle_trash(ann)
     expect(card(bob, 0).get_by_label("Title")).to_have_value("Groceries")
 
 
