@@ -1,6 +1,8 @@
 // The classes of errors. Each says what may have happened to the request.
 
 export class K2VError extends Error {
+  name = 'K2VError'
+
   constructor(message, { code = '', status, ...options } = {}) {
     super(message, options)
     this.code = code

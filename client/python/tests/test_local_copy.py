@@ -17,6 +17,7 @@ from typing import Any
 from unittest import mock
 
 import troupe_k2v as k2v
+from troupe_k2v._copy import stored
 
 KEY = k2v.Credentials("id", "secret")
 WAIT_SECONDS_MAX = 30
@@ -106,6 +107,37 @@ class WithoutANode(unittest.TestCase):
         self.assertEqual({file.name for file in self.folder.iterdir()}, {"bob", "letter.txt", "copy.db"})
         self.assertEqual(len(k2v.LocalCopy.list_all(self.folder / "bob")), 1)
         self.assertEqual(k2v.LocalCopy.list_all(self.folder / "nobody"), [])
+
+    def test_erase_all_spares_an_edit_that_is_made_after_its_first_check(self) -> None:
+        copy = self.open(self.file)
+        listed = k2v.LocalCopy.list_all(self.folder)
+        copy.set("milk", "2 litres")
+        with mock.patch.object(stored, "list_all", return_value=listed):
+            self.assertRaises(k2v.Conflict, k2v.LocalCopy.erase_all, self.folder)
+        self.assertEqual(copy.get("milk").text(), "2 litres")
+
+    def test_two_processes_can_sign_out_at_once(self) -> None:
+        other = self.open(self.file)
+        erase = stored.erase
+
+        def erase_second(*arguments: Any) -> None:
+            erase(other._disk, False, other.close)
+            erase(*arguments)
+
+        with mock.patch.object(stored, "erase", erase_second):
+            k2v.LocalCopy.erase_all(self.folder)
+        self.assertEqual([*self.folder.iterdir()], [])
+
+    def test_the_file_of_another_partition_is_refused(self) -> None:
+        self.open(self.file).close()
+        other = k2v.Bucket("b", "http://127.0.0.1:1", KEY)["other"]
+        self.assertRaisesRegex(k2v.InvalidRequest, "another partition", k2v.LocalCopy.open, other, self.file)
+
+    def test_an_erased_file_that_is_used_again_is_closed_to_the_old_copy(self) -> None:
+        old = self.open(self.file)
+        self.sql("UPDATE state SET json = json_set(json, '$.identity', 'of the next copy')")
+        self.assertRaisesRegex(k2v.InvalidRequest, "closed or erased", old.set, "milk", "2 litres")
+        self.assertEqual(self.sql("SELECT * FROM items"), [])
 
     def test_a_damaged_file_is_not_skipped_in_silence(self) -> None:
         self.open(self.file).close()

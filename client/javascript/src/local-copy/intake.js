@@ -61,7 +61,7 @@ export class Intake {
     }
   }
 
-  async #reset({ cursor }) {
+  async #reset({ cursor, reason }) {
     this.isReady = this.#session.isFollowing = false
     await this.#write(({ state }) => {
       state.position = newPosition(cursor)
@@ -69,6 +69,8 @@ export class Intake {
       state.forgettingAfter = ''
       state.receiptEtag = ABSENT
       if (state.batch) state.batch.hasSkipped = true
+      // The store may have lost the edits that this receipt counts as sent.
+      if (reason === 'lost') state.predecessor = undefined
     })
     this.#session.report()
     await this.forgetBases()

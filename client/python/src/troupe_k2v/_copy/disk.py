@@ -79,6 +79,17 @@ class Disk:
                 self.state = state
                 self._announce(None if is_foreign else step.changed)
 
+    @contextmanager
+    def without_journal(self) -> Iterator[None]:
+        """A step that only deletes then needs no room. But a crash within its commit may damage the file."""
+        with self._turn():
+            self._patiently("PRAGMA journal_mode = MEMORY")
+        try:
+            yield
+        finally:
+            with suppress(K2VError), self._turn():
+                self._patiently("PRAGMA journal_mode = DELETE")
+
     def notice_other_processes(self) -> None:
         """Announces what they have written. Every idle copy asks several times a second, so it is cheap."""
         with suppress(K2VError, sqlite3.Error):

@@ -49,7 +49,7 @@ class LocalCopy:
     partition gets one more item for each device that writes: its receipt, with a key that begins with `~copy/`.
 
     An edit is on the disk when its call ends. If the disk is full, it raises `K2VError` with the code `DeviceFull` and
-    changes nothing. The copy can still be opened and read then.
+    changes nothing. The copy can still be opened, read and erased then.
     """
 
     def __init__(self, disk: Disk, syncer: Syncer) -> None:

@@ -216,6 +216,9 @@ class Receiver:
             state.progress = SyncProgress(0, None)
             state.forgetting_after = ""
             state.receipt_etag = ABSENT
+            # The store may have lost the edits that this receipt counts as sent.
+            if reset.reason == "lost":
+                state.predecessor = None
         await self._forget_bases()
 
     async def _forget_bases(self) -> None:

@@ -6,7 +6,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from .._errors import Conflict, InvalidRequest
+from .._errors import Conflict, InvalidRequest, K2VError
 from .disk import Disk, saved_state_in
 
 
@@ -49,15 +49,26 @@ def erase_all(folder: Path, discard_unsent: bool) -> None:
 
 def erase(disk: Disk, discard_unsent: bool, close: Callable[[], None]) -> None:
     """`close` ends this process's use of the files. Other processes find the copy empty at their next step."""
-    with disk.step() as step:
-        if not discard_unsent:
-            _check_sent([StoredCopy(disk.path, step.state.partition_key, step.state.unsent)])
-        is_shared = step.erase()
+    try:
+        is_shared = _empty(disk, discard_unsent)
+    except K2VError as error:
+        if error.code != "DeviceFull":
+            raise
+        with disk.without_journal():
+            is_shared = _empty(disk, discard_unsent)
 
     close()
     disk.lock_path.unlink(missing_ok=True)
     if not is_shared:
         disk.path.unlink(missing_ok=True)
+
+
+def _empty(disk: Disk, discard_unsent: bool) -> bool:
+    """Returns whether the file has tables of the application."""
+    with disk.step() as step:
+        if not discard_unsent:
+            _check_sent([StoredCopy(disk.path, step.state.partition_key, step.state.unsent)])
+        return step.erase()
 
 
 def _check_sent(copies: list[StoredCopy]) -> None:
