@@ -42,7 +42,7 @@ python_client() {
 
 # Part of `clients`: adds to its $suites.
 javascript_client() {
-    local page tarball=$scratch/release/troupe-k2v-$version.tgz tests=client/javascript/tests
+    local page simulation tarball=$scratch/release/troupe-k2v-$version.tgz tests=client/javascript/tests
     if ! provide nodejs || ! node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' || ! provide npm; then
         skip "the JavaScript client and examples/notes" "there is no Node.js 20 or newer with npm"
         return
@@ -89,9 +89,13 @@ javascript_client() {
         skip "the JavaScript client in Deno, and its formatting" "micromamba is missing or cannot install it"
     fi
     if provide chromium && provide_python console; then
+        # The simulation only computes, and the other two mostly wait.
+        simulate_local_copies node_modules/troupe-k2v stories 1:60 2:60 3:60 6:60 >simulation.log 2>&1 &
+        simulation=$!
+        running+=("$simulation")
         notes_in_processes
-        try_local_copies node_modules/troupe-k2v 1 sample 3:30 6:30
-        try_local_copies node_modules/troupe-k2v 3 2:30
+        try_local_copies node_modules/troupe-k2v 1 sample
+        wait "$simulation" || { tail -n 100 simulation.log; false; }
         blocks docs/reference/k2v-api.md js >event_source.js
         suites+=("$python $tests/in_browser.py" "$python tests/clients/python_js/event_source.py event_source.js")
     else
@@ -155,15 +159,22 @@ notes_in_containers() {
 }
 
 # In the long tier: the stories of tests/clients/python_js/local_copy, and its game from five new seeds, on one node and again on three.
+# The simulation plays it from a hundred.
 local_copies() {
-    if ! provide chromium || ! provide_python console; then
-        skip "LocalCopy under random faults" "Chromium or Playwright cannot be installed here"
+    if ! provide chromium nodejs || ! provide_python console; then
+        skip "LocalCopy under random faults" "Chromium, Node.js or Playwright cannot be installed here"
         return
     fi
     program
     draw_seed TROUPE_TEST_SEED
+    simulate_local_copies client/javascript $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 99)))
     try_local_copies client/javascript 1 stories $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 4)))
     try_local_copies client/javascript 3 stories $(seq $((TROUPE_TEST_SEED + 5)) $((TROUPE_TEST_SEED + 9)))
+}
+
+# The order of Python's sets must not vary either.
+simulate_local_copies() { # JAVASCRIPT-PACKAGE TRIAL...
+    PYTHONHASHSEED=0 PYTHONPATH=$root/tests/clients/python_js:$root/client/python/src "$python" -B -m local_copy.simulation "$@"
 }
 
 try_local_copies() { # JAVASCRIPT-PACKAGE NODES TRIAL...

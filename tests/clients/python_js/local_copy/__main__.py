@@ -18,11 +18,9 @@ from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from . import benchmark, browser_stories, game, history_stories, python_stories, sending_stories, stories, tab_stories
+from . import benchmark, catalogue, game
 from .devices import BrowserDevice, PythonDevice, serve_page
-from .store import Store, User
-
-STORY_MODULES = [stories, sending_stories, history_stories, tab_stories, python_stories, browser_stories]
+from .store import ProxyLink, Store, User
 
 
 def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
@@ -35,7 +33,7 @@ def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
         def run(name: str, trial, *arguments) -> None:
             began = time.monotonic()
             with ExitStack() as devices:
-                user = User(store, devices)
+                user = User(store, devices, ProxyLink)
                 kinds = {
                     "python": lambda **options: PythonDevice(user, Path(folder), page_url, options),
                     "javascript": lambda **options: BrowserDevice(user, browser, page_url, options),
@@ -55,10 +53,9 @@ def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
                 measure = partial(benchmark.measure, playwright.chromium, page_url)
                 run("benchmark", measure, *map(int, trial.split(":")[1:]))
                 continue
-            for name in {"stories": stories.ALL, "sample": stories.SAMPLE}.get(trial, [trial]):
-                [story] = [getattr(module, name) for module in STORY_MODULES if hasattr(module, name)]
-                for kinds in stories.ALL[name]:
-                    run(name, story, *kinds)
+            for story in catalogue.select(trial, catalogue.REAL):
+                for kinds in story.casts:
+                    run(story.function.__name__, story.function, *kinds)
 
 
 main(*sys.argv[1:])

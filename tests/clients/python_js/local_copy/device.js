@@ -2,15 +2,23 @@
 
 import { backUp, restore } from './backup.js'
 import { LocalCopy } from './local-copy.js'
-import { Bucket, DELETE, K2VError } from './troupe-k2v.js'
+import * as k2v from './troupe-k2v.js'
+
+const { Bucket, DELETE, K2VError } = k2v
 
 const merges = []
 const changed = new Set()
 const errors = new Set()
+const announcements = []
+const copies = new Map()
 let mergeGate
 let openMergeGate
 let mergeSeconds = 0
+let openOptions
+let bucket
+let bucketName
 let partition
+let lastError
 export let copy
 
 const wordsOf = (item) => [...new Set(item.texts().flatMap((text) => text.split(' ')))].sort()
@@ -34,12 +42,37 @@ export function connect(name, options) {
   return new Bucket({ ...options, credentials: async () => (await fetch(`/${name}`)).json() })
 }
 
+function note({ status }, keys) {
+  if (status.error) {
+    const { name, code, message } = status.error
+    if (!(name in k2v)) throw new Error(`the copy has a bug: ${name}: ${message}`)
+    errors.add(code)
+  }
+  keys.forEach((key) => changed.add(key))
+  if (keys.length) announcements.push([keys.length, progressOf(status)])
+}
+
+function progressOf({ progress }) {
+  return progress ? { received: progress.received, total: progress.total ?? null } : null
+}
+
 const application = {
-  async open(name, bucket, partitionKey, merging, user = 'ann') {
-    partition = connect(name, bucket).partition(partitionKey)
-    copy = await LocalCopy.open(partition, { user, merge: merging && merge })
-    copy.addEventListener('change', ({ keys }) => keys.forEach((key) => changed.add(key)))
-    copy.addEventListener('change', () => copy.status.error && errors.add(copy.status.error.code))
+  async open(name, options, partitionKey, merging, user) {
+    bucket = connect(name, options)
+    bucketName = options.bucket
+    openOptions = { user, merge: merging && merge }
+    copies.delete(partitionKey)
+    await application.use(partitionKey)
+  },
+
+  async use(partitionKey) {
+    partition = bucket.partition(partitionKey)
+    if (!copies.has(partitionKey)) {
+      const opened = await LocalCopy.open(partition, openOptions)
+      opened.addEventListener('change', ({ keys }) => note(opened, keys))
+      copies.set(partitionKey, opened)
+    }
+    copy = copies.get(partitionKey)
   },
 
   holdMerges() {
@@ -80,6 +113,57 @@ const application = {
   set: (values) =>
     copy.setMany(Object.entries(values).map(([key, value]) => [key, value ?? DELETE])),
 
+  setWithExpiry(method) {
+    const parameters = { set: ['key', 'x'], setMany: [{ key: 'x' }], update: ['key', () => 'x'] }
+    return copy[method](...parameters[method], { expiresIn: 60 })
+  },
+
+  delete: (key) => copy.delete(key),
+
+  openWithoutUser: () => LocalCopy.open(partition, {}),
+
+  updateAsync: (key) => copy.update(key, async () => 'x'),
+
+  /** What reads show of an edit that nobody has awaited. */
+  async setAndRead(key, value) {
+    copy.set(key, value)
+    const [item, [[, listed]]] = await Promise.all([copy.get(key), copy.entries({ prefix: key })])
+    return [item.text(), listed.text()]
+  },
+
+  setAndClose(key, value) {
+    const editing = copy.set(key, value)
+    copy.close()
+    return editing
+  },
+
+  /** What long reads show of their first item, if that is edited while they go on. */
+  async readBesideEdit(keys, value) {
+    const reads = Promise.all([copy.getMany(keys), copy.entries()])
+    await copy.get(keys[0])
+    await application.set({ [keys[0]]: value })
+    const [[item], [[firstKey, listed]]] = await reads
+    return [item.text() ?? null, firstKey === keys[0] ? listed.text() : null]
+  },
+
+  lastError: () => lastError,
+
+  keys: async (range) => (await copy.entries(range)).map(([key]) => key),
+
+  async details(keys) {
+    const pairsOf = (item) => item.texts().map((text, at) => [text, item.expires[at]])
+    const byText = ([one], [other]) => (one < other ? -1 : 1)
+    return (await copy.getMany(keys)).map((item) => [item.isUnsent, pairsOf(item).sort(byText)])
+  },
+
+  lists() {
+    const stateOf = ({ offline, live, error }) => {
+      if (offline) return 'offline'
+      return live ? 'live' : error?.code ?? null
+    }
+    return Object.fromEntries(Array.from(copies, ([key, { status }]) => [key, stateOf(status)]))
+  },
+
   expires: async (key) => (await copy.get(key)).expires,
 
   removeReceipts: (unusedFor) => LocalCopy.removeReceipts(partition, { unusedFor }),
@@ -99,8 +183,13 @@ const application = {
     const refused = Object.fromEntries(
       copy.status.refused.map(({ sortKey, error }) => [sortKey, error.code]),
     )
-    const { code, message } = copy.status.error ?? {}
-    return { ...copy.status, refused, error: code, message }
+    const { code = null, message = null } = copy.status.error ?? {}
+    return { ...copy.status, refused, error: code, message, progress: progressOf(copy.status) }
+  },
+
+  takeAnnouncements() {
+    changed.clear()
+    return announcements.splice(0)
   },
 
   observed: () => ({ merges, changed: [...changed].sort(), errors: [...errors] }),
@@ -115,6 +204,16 @@ const application = {
 
   erase: (discardUnsent) => copy.erase({ discardUnsent }),
 
+  async listAll(user) {
+    const stored = await LocalCopy.listAll({ user })
+    if (stored.some((each) => each.bucket !== (bucketName ?? each.bucket))) {
+      throw new Error('bucket')
+    }
+    return Object.fromEntries(stored.map(({ partitionKey, unsent }) => [partitionKey, unsent]))
+  },
+
+  eraseAll: (user, discardUnsent) => LocalCopy.eraseAll({ user, discardUnsent }),
+
   stored: async () => (await indexedDB.databases()).length > 0,
 }
 
@@ -122,7 +221,8 @@ export async function run(name, parameters) {
   try {
     return await application[name](...parameters)
   } catch (error) {
-    if (error instanceof K2VError) return error.code || error.name
-    throw error
+    if (!(error instanceof K2VError)) throw error
+    lastError = `${error.name}: ${error.message}`
+    return error.code || error.name
   }
 }

@@ -2,12 +2,15 @@
 
 import json
 import logging
-import os
 import sys
 import threading
 import time
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import quote
 from urllib.request import ProxyHandler, build_opener
 
+import troupe_k2v
 from troupe_k2v import DELETE, Bucket, Credentials, K2VError, LocalCopy
 
 
@@ -15,28 +18,73 @@ def words_of(item) -> set[str]:
     return {word for value in item.values for word in value.decode().split()}
 
 
-class Application:
-    def open(self, name, bucket, partition_key, merge):
-        def credentials():
-            with build_opener(ProxyHandler({})).open(sys.argv[1] + name) as answer:
-                return Credentials(*json.load(answer).values())
+def file_of(folder: Path, user: str, partition_key: str) -> Path:
+    return folder / quote(user, safe="") / quote(partition_key, safe="")
 
-        self.merges, self.changed = [], set()
+
+class Application:
+    def __init__(self, folder: Path, fetch_credentials) -> None:
+        self.folder = folder
+        self.fetch_credentials = fetch_credentials
+        self.copies = {}
+        self.background = True
+        self.merges = []
+        self.changed = set()
         self.errors = set()
-        self.is_open = threading.Event()
+        self.announcements = []
         self.merge_gate = threading.Event()
         self.merge_gate.set()
         self.merge_seconds = 0
-        self.partition = Bucket(bucket["bucket"], bucket["endpoints"], credentials)[partition_key]
-        file = name.split("/")[0]
-        self.copy = LocalCopy.open(self.partition, file, merge=merge and self.merge, on_change=self.note)
-        self.is_open.set()
 
-    def note(self, keys):
-        self.is_open.wait()
-        if error := self.copy.status.error:
-            self.errors.add(error.code)
-        self.changed |= {key for key, _ in self.copy.entries()} if keys is None else keys
+    def run(self, name, arguments):
+        try:
+            result = getattr(self, name)(*arguments)
+        except K2VError as error:
+            self.last_error = f"{type(error).__name__}: {error}"
+            result = error.code or type(error).__name__
+        return json.loads(json.dumps(result))
+
+    def open(self, name, bucket, partition_key, merge, user):
+        self.bucket = Bucket(bucket["bucket"], bucket["endpoints"], lambda: self.fetch_credentials(name))
+        self.user = user
+        self.has_merge = bool(merge)
+        self.copies.pop(partition_key, None)
+        self.use(partition_key)
+
+    def use(self, partition_key):
+        """Later calls go to the copy of this partition. The others stay open, and share the `Bucket`."""
+
+        def note(keys):
+            is_open.wait()
+            self.note(copy, keys)
+
+        self.partition = self.bucket[partition_key]
+        if partition_key not in self.copies:
+            is_open = threading.Event()
+            file = file_of(self.folder, self.user, partition_key)
+            file.parent.mkdir(exist_ok=True)
+            merge = self.merge if self.has_merge else None
+            copy = LocalCopy.open(self.partition, file, merge=merge, on_change=note, background=self.background)
+            self.copies[partition_key] = copy
+            is_open.set()
+        self.copy = self.copies[partition_key]
+
+    def reopenWithoutBackground(self):
+        self.copies.pop(self.partition.key).close()
+        self.background = False
+        self.use(self.partition.key)
+
+    def note(self, copy, keys):
+        status = copy.status
+        if status.error:
+            assert hasattr(troupe_k2v, status.error.name), f"the copy has a bug: {status.error}"
+            self.errors.add(status.error.code)
+        if keys is None:
+            with suppress(K2VError):
+                self.changed |= {key for key, _ in copy.entries()}
+        elif keys:
+            self.changed |= keys
+            self.announcements.append([len(keys), status.progress and vars(status.progress)])
 
     def merge(self, base, local, remote):
         self.merges.append([side.text() for side in (base, local, remote)])
@@ -95,6 +143,37 @@ class Application:
     def set(self, values):
         self.copy.set_many({key: DELETE if value is None else value for key, value in values.items()})
 
+    def setWithExpiry(self, method):
+        arguments = {"set": ["key", "x"], "setMany": [{"key": "x"}], "update": ["key", lambda _: "x"]}[method]
+        getattr(self.copy, method.replace("Many", "_many"))(*arguments, expires_in=60)
+
+    def delete(self, key):
+        self.copy.delete(key)
+
+    def lastError(self):
+        return self.last_error
+
+    def keys(self, bounds):
+        return [key for key, _ in self.copy.entries(**bounds)]
+
+    def details(self, keys):
+        """For each item, whether it is unsent, and its values, each with its expiry."""
+
+        def pairs(item):
+            return sorted(zip((value.decode() for value in item.values), item.expires, strict=True))
+
+        return [[item.is_unsent, pairs(item)] for item in self.copy.get_many(keys)]
+
+    def lists(self):
+        """The state of each open copy."""
+
+        def state(status):
+            if status.offline:
+                return "offline"
+            return "live" if status.live else status.error and status.error.code
+
+        return {key: state(copy.status) for key, copy in self.copies.items()}
+
     def expires(self, key):
         return self.copy.get(key).expires
 
@@ -116,6 +195,7 @@ class Application:
             "offline": status.offline,
             "unsent": status.unsent,
             "refused": refused,
+            "progress": status.progress and vars(status.progress),
             "error": error,
             "message": status.error and status.error.message,
         }
@@ -123,22 +203,39 @@ class Application:
     def observed(self):
         return {"merges": self.merges, "changed": sorted(self.changed), "errors": sorted(self.errors)}
 
+    def takeAnnouncements(self):
+        """For each change of items since the last call: how many, and the progress."""
+        taken = self.announcements
+        self.announcements = []
+        self.changed = set()
+        return taken
+
     def sync(self, seconds):
         return self.copy.sync(seconds)
 
     def erase(self, discard_unsent):
         self.copy.erase(discard_unsent=discard_unsent)
 
-    def stored(self, name):
-        return any(file.startswith(name) for file in os.listdir())
+    def listAll(self, user):
+        return {copy.partition_key: copy.unsent for copy in LocalCopy.list_all(self.folder / quote(user, safe=""))}
+
+    def eraseAll(self, user, discard_unsent):
+        LocalCopy.erase_all(self.folder / quote(user, safe=""), discard_unsent=discard_unsent)
+
+    def stored(self):
+        return any(self.folder.glob("*/*"))
+
+
+def main(page_url: str) -> None:
+    def fetch_credentials(name):
+        with build_opener(ProxyHandler({})).open(page_url + name) as answer:
+            return Credentials(*json.load(answer).values())
+
+    application = Application(Path.cwd(), fetch_credentials)
+    for line in sys.stdin:
+        print(json.dumps(application.run(*json.loads(line))), flush=True)
 
 
 logging.getLogger("troupe_k2v").addFilter(lambda record: "`merge`" not in record.msg)
-application = Application()
-for line in sys.stdin:
-    name, arguments = json.loads(line)
-    try:
-        result = getattr(application, name)(*arguments)
-    except K2VError as error:
-        result = error.code or type(error).__name__
-    print(json.dumps(result), flush=True)
+if __name__ == "__main__":
+    main(sys.argv[1])

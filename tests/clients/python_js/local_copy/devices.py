@@ -5,6 +5,7 @@ import secrets
 import sqlite3
 import subprocess
 import sys
+import tempfile
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -12,7 +13,8 @@ import proxy
 from cluster import BUCKET
 from playwright.sync_api import Browser, Error
 
-from .store import WAIT_SECONDS_MAX, Link, User
+from .device import file_of
+from .store import WAIT_SECONDS_MAX, User
 
 HERE = Path(__file__).parent
 CREDENTIALS = {}
@@ -25,7 +27,7 @@ class Device:
     def __init__(self, user: User, options: dict) -> None:
         self.user = user
         self.name = f"{type(self).__name__}-{secrets.token_hex(2)}"
-        self.link = Link(user)
+        self.link = user.link_kind(user)
         self.merge = options.get("merge", "words")
         self.limits = options.get("limits", {})
         self.tabs = []
@@ -38,16 +40,17 @@ class Device:
         self.tabs.append(self.new_tab())
         self.open_copy(**options)
 
-    def open_copy(self, credentials=None, is_viewer: bool = False) -> None:
+    def open_copy(self, credentials=None, is_viewer: bool = False, signed_in: str | None = "ann", tab: int = -1):
         """The tab may have its own function for `credentials`. A viewer gives no `merge`."""
         bucket = {"bucket": BUCKET, "endpoints": self.link.endpoints}
         issuer = f"{self.name}/{secrets.token_hex(4)}"
         CREDENTIALS[issuer] = credentials or CREDENTIALS[self.name]
-        self.call("open", issuer, bucket, self.user.partition.key, None if is_viewer else self.merge)
+        merge = None if is_viewer else self.merge
+        return self.call("open", issuer, bucket, self.user.partition.key, merge, signed_in, tab=tab)
 
     def call(self, name: str, *arguments, tab: int = -1):
         result = self.run(self.tabs[tab], name, arguments)
-        if name not in ("status", "entries", "observed"):
+        if name not in ("status", "entries", "observed", "lists"):
             self.user.log.append(f"{self.name}[{tab}] {name} {arguments if name != 'open' else ''} {result}"[:200])
         return result
 
@@ -67,7 +70,8 @@ class Device:
 
 class PythonDevice(Device):
     def __init__(self, user: User, folder: Path, url: str, options: dict) -> None:
-        self.folder = folder
+        self.folder = Path(tempfile.mkdtemp(dir=folder))
+        self.file = file_of(self.folder, "ann", user.partition.key)
         self.url = url
         super().__init__(user, options)
 
@@ -85,12 +89,12 @@ class PythonDevice(Device):
             tab.kill()
 
     def back_up(self) -> bytes:
-        with closing(sqlite3.connect(self.folder / self.name)) as database:
+        with closing(sqlite3.connect(self.file)) as database:
             return database.serialize()
 
     def restore(self, backup: bytes) -> None:
-        (self.folder / f"{self.name}-journal").unlink(missing_ok=True)
-        (self.folder / self.name).write_bytes(backup)
+        Path(f"{self.file}-journal").unlink(missing_ok=True)
+        self.file.write_bytes(backup)
 
     def end(self) -> None:
         for tab in self.tabs:

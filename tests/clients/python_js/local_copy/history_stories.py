@@ -2,10 +2,10 @@
 
 from troupe_k2v import Write
 
-from .browser_stories import in_a_browser
+from .catalogue import for_each_kind, in_a_browser, with_both_kinds
 from .devices import Device
 from .store import User, wait_until
-from .stories import for_each_kind, interrupt, with_both_kinds
+from .stories import interrupt
 
 
 def go_offline(device: Device) -> None:
@@ -154,3 +154,68 @@ def an_item_that_arrived_before_the_cursor_was_set_back_outlasts_a_rollback(user
     watches = len(device.link.watched)
     wait_until("it watches again", lambda: len(device.link.watched) > watches + 1)
     assert come_back(device) == user.items() == {"count": ["1"], "theirs": ["x"]}
+
+
+@for_each_kind
+def a_reader_can_give_up_what_the_store_has_lost(user: User, kind) -> None:
+    user.partition.set("bread", "3")
+    user.store.take_images()
+    user.partition.set_many({"rent": "900", "typo": "5000", "edited": "old"})
+    reader = kind(merge=None, limits={"write": False})
+    reader.sync()
+    reader.link.set_up(False)
+    reader.call("set", {"edited": "new"})
+
+    # The owner has given everything back, and has deleted two items since.
+    user.store.roll_back()
+    user.partition.set("rent", "990")
+    come_back(reader)
+    refused = reader.call("status")["refused"]
+    assert refused == dict.fromkeys(["rent", "typo", "edited"], "AccessDenied")
+    for key in refused:
+        reader.call("revert", key)
+    assert reader.sync() == user.items() == {"bread": ["3"], "rent": ["990"]}
+
+    # What it has given up is an item like any other.
+    user.partition.set("typo", "5000")
+    assert reader.sync() == user.items()
+    assert reader.call("status")["unsent"] == 0
+
+
+@for_each_kind
+def revert_keeps_the_last_copy_of_an_item_until_the_store_refuses_that_too(user: User, kind) -> None:
+    user.store.take_images()
+    user.partition.set_many({"small": "old", "large": "v" * 6000})
+    device = kind(limits={"stored_bytes": 5000})
+    device.sync()
+    device.link.set_up(False)
+    device.call("set", {"small": "v" * 7000})
+
+    user.store.roll_back()
+    come_back(device)
+    assert device.call("status")["refused"] == dict.fromkeys(["small", "large"], "QuotaExceeded")
+    for key in ("small", "large"):
+        device.call("revert", key)
+    assert device.sync() == user.items() == {"small": ["old"]}
+
+
+@for_each_kind
+def collected_deletions_spare_their_neighbours_and_unsent_edits(user: User, kind) -> None:
+    keys = [f"{number:03}" for number in range(330)]
+    user.partition.set_many(dict.fromkeys(keys, "old"))
+    device = kind()
+    device.sync()
+    device.call("set", {"329": "leaves a receipt"})
+    device.sync()
+    device.link.set_up(False)
+    device.call("set", {"000": "new old", "new": "x"})
+
+    # More than a step's worth of neighbours, and some at the end.
+    user.partition.delete_range(prefix="0")
+    user.partition.delete_range(prefix="32")
+    user.partition.delete_range(prefix="~copy/")
+    for key in ("101", "103", "166", "167", "168"):
+        user.partition.delete(key)
+    user.await_collection()
+    assert come_back(device) == user.items()
+    assert user.items()["000"] == ["new"] and len(user.items()) == 217

@@ -2,9 +2,10 @@
 
 import time
 
+from .catalogue import for_each_kind, with_both_kinds
 from .devices import Device
 from .store import User, wait_until
-from .stories import for_each_kind, interrupt, with_both_kinds
+from .stories import interrupt
 
 DAY = 86_400
 
@@ -227,7 +228,6 @@ def a_full_account_refuses_many_items_in_few_requests(user: User, kind) -> None:
     device.link.requests = 0
     device.link.set_up(True)
     device.sync()
-    print(f"{device.link.requests} requests")
     assert device.link.requests < 100
     assert len(device.call("status")["refused"]) == 500
     assert user.items()["shortened"] == ["v"]

@@ -11,12 +11,12 @@ import socket
 import subprocess
 import threading
 import time
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import proxy
 from cluster import BUCKET, Cluster
-from troupe_k2v import Bucket, Credentials, K2VError
+from troupe_k2v import Bucket, Credentials, K2VError, Partition
 
 WAIT_SECONDS_MAX = 120
 
@@ -92,8 +92,7 @@ class Store(Cluster):
         self.nodes[index] = self.start_node(index)
         self.await_success(lambda: self.command(index, "healthcheck"))
 
-    @contextmanager
-    def lasting_cursors(self):
+    def keep_cursors(self, cleanup: ExitStack) -> None:
         """Otherwise a cursor expires before its copy is idle, and each new shared watch can wake that copy again."""
 
         def restart_with(variables: dict) -> None:
@@ -101,10 +100,19 @@ class Store(Cluster):
             for index in range(len(self.nodes)):
                 self.restart(index)
 
-        usual = self.variables
+        cleanup.callback(restart_with, self.variables)
         restart_with({})
-        yield
-        restart_with(usual)
+
+    def await_collection(self, partition: Partition) -> None:
+        """Returns when the tombstones that exist now have been collected."""
+
+        def is_collected() -> bool:
+            with suppress(K2VError):
+                return not partition.get("~copy/probe").has_tombstone
+
+        partition.set("~copy/probe", "")
+        partition.delete("~copy/probe")
+        wait_until("tombstones are collected", is_collected)
 
     def serves(self) -> bool:
         return all(self.command(index, "healthcheck") for index in range(len(self.nodes)))
@@ -113,8 +121,9 @@ class Store(Cluster):
 class User:
     """One trial's partition, as a back end sees it."""
 
-    def __init__(self, store: Store, cleanup: ExitStack) -> None:
+    def __init__(self, store: Store, cleanup: ExitStack, link_kind: type["Link"]) -> None:
         self.store = store
+        self.link_kind = link_kind
         self.cleanup = cleanup
         self.prefix = f"u/{secrets.token_hex(4)}/"
         self.partition = store.bucket[f"{self.prefix}notes"]
@@ -133,19 +142,11 @@ class User:
         return {item.sort_key: sorted(value.decode() for value in item.values) for item in items}
 
     def await_collection(self) -> None:
-        """Returns when the tombstones that exist now have been collected."""
-
-        def is_collected() -> bool:
-            with suppress(K2VError):
-                return not self.partition.get("~copy/probe").has_tombstone
-
-        self.partition.set("~copy/probe", "")
-        self.partition.delete("~copy/probe")
-        wait_until("tombstones are collected", is_collected)
+        self.store.await_collection(self.partition)
 
 
 class Link:
-    """A device's faulty proxies, one before each node. To those of proxy.py it adds these faults:
+    """The way from a device to the nodes. To those of proxy.py it adds these faults:
 
     late       resets the connection, and keeps the request for `release`
     tardy      holds the answer back for half a second
@@ -168,7 +169,7 @@ class Link:
         """The fault of the next write. The link then goes down."""
         self.releases_after_cancelling = False
         """Whether the late requests arrive just before the next batch that has items."""
-        self.late: list[tuple] = []
+        self.late = []
         self.events = b""
         self.bytes_sent = 0
         self.requests = 0
@@ -182,16 +183,12 @@ class Link:
         self.filter_events = lambda chunk: chunk
         """What it passes on of each piece of a watch. Nothing ends that watch."""
         self.lock = threading.Lock()
-        nodes = [f"127.0.0.1:{port}" for port in user.store.k2v_ports]
-        self.servers = [proxy.serve(LinkProxy, node=node, link=self, **LinkProxy.state()) for node in nodes]
-        self.endpoints = [f"http://127.0.0.1:{server.server_port}" for server in self.servers]
+        self.endpoints = self.connect(user)
 
     def set_up(self, is_up: bool) -> None:
         self.is_up = is_up
-        for server in () if is_up else self.servers:
-            while server.streams:
-                with suppress(OSError):
-                    server.streams.pop().shutdown(socket.SHUT_RDWR)
+        if not is_up:
+            self.cut_streams()
 
     def await_sound(self) -> None:
         while self.is_silent:
@@ -200,10 +197,58 @@ class Link:
     def release(self) -> None:
         with self.lock:
             late, self.late = self.late, []
-        for node, *request in late:
-            with suppress(OSError), closing(http.client.HTTPConnection(node)) as connection:
-                connection.request(*request)
-                connection.getresponse().read()
+        for request in late:
+            self.deliver_late(request)
+
+    def choose_fault(self, method: str, path: str, content: bytes) -> str:
+        self.await_sound()
+        if not self.is_up:
+            return "reset"
+        if not self.has_nodes:
+            self.probes += path == "/"
+            return "no-nodes"
+        if method != "OPTIONS":
+            self.requests += 1
+            time.sleep(self.delay)
+        if "watch" in path and content:
+            self.watched.append(set(json.loads(content)["partitions"]))
+
+        fault = "pass"
+        is_write = method == "POST" and "stamp=" in path and "transact" not in path
+        if is_write and (chosen := self.write_fault(content)):
+            fault = chosen
+        elif is_write and self.trap:
+            fault = self.trap
+            self.trap = None
+            self.set_up(False)
+        elif method != "OPTIONS" and self.random.random() < self.odds:
+            fault = self.random.choice(Link.RANDOM_FAULTS)
+
+        has_items = is_write and content.count(b'"sk"') > 1
+        if self.random.random() < self.odds or (self.releases_after_cancelling and has_items):
+            self.release()
+        return fault
+
+
+class ProxyLink(Link):
+    """A faulty proxy before each node."""
+
+    def connect(self, user: User) -> list[str]:
+        nodes = [f"127.0.0.1:{port}" for port in user.store.k2v_ports]
+        self.servers = [proxy.serve(LinkProxy, node=node, link=self, **LinkProxy.state()) for node in nodes]
+        return [f"http://127.0.0.1:{server.server_port}" for server in self.servers]
+
+    def cut_streams(self) -> None:
+        for server in self.servers:
+            while server.streams:
+                with suppress(OSError):
+                    server.streams.pop().shutdown(socket.SHUT_RDWR)
+
+    def deliver_late(self, late: tuple) -> None:
+        node, *request = late
+        with suppress(OSError), closing(http.client.HTTPConnection(node)) as connection:
+            connection.request(*request)
+            connection.getresponse().read()
 
 
 class LinkProxy(proxy.FaultyProxy):
@@ -222,32 +267,8 @@ class LinkProxy(proxy.FaultyProxy):
         return self.content
 
     def fault(self) -> str:
-        link, self.chosen = self.server.link, "pass"
-        link.await_sound()
-        if not link.is_up:
-            return "reset"
-        if not link.has_nodes:
-            self.chosen = "no-nodes"
-            link.probes += self.path == "/"
-            return self.chosen
-        if self.command != "OPTIONS":
-            link.requests += 1
-            time.sleep(link.delay)
-        if "watch" in self.path and self.content:
-            link.watched.append(set(json.loads(self.content)["partitions"]))
-
-        is_write = self.command == "POST" and "stamp=" in self.path and "transact" not in self.path
-        if is_write and (fault := link.write_fault(self.content)):
-            self.chosen = fault
-        elif is_write and link.trap:
-            self.chosen, link.trap = link.trap, None
-            link.set_up(False)
-        elif self.command != "OPTIONS" and link.random.random() < link.odds:
-            self.chosen = link.random.choice(Link.RANDOM_FAULTS)
-
-        has_items = is_write and self.content.count(b'"sk"') > 1
-        if link.random.random() < link.odds or (link.releases_after_cancelling and has_items):
-            link.release()
+        link = self.server.link
+        self.chosen = link.choose_fault(self.command, self.path, self.content)
         if self.chosen == "late" and "watch" not in self.path:
             with link.lock:
                 link.late.append((self.server.node, self.command, self.path, self.content, dict(self.headers)))

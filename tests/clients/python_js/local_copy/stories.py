@@ -1,26 +1,8 @@
-"""What the game leaves to chance or does not try. A story gets functions that make devices, of the kinds in `ALL`."""
+"""What the game leaves to chance or does not try. A story gets functions that make devices: see catalogue.py."""
 
-from .devices import BrowserDevice, Device
+from .catalogue import for_each_kind, with_both_kinds
+from .devices import Device, PythonDevice
 from .store import WAIT_SECONDS_MAX, User, wait_until
-
-ALL = {}
-SAMPLE = [
-    "a_lost_answer_or_a_late_request_and_a_reload_double_nothing",
-    "without_a_merge_both_values_stay_until_a_device_chooses",
-    "a_refused_item_is_reported_and_kept_and_holds_up_no_other",
-    "sync_raises_what_is_no_outage",
-    "a_replaced_or_deleted_value_stays_gone_beside_that_of_another",
-]
-
-
-def for_each_kind(story):
-    ALL[story.__name__] = [["python"], ["javascript"]]
-    return story
-
-
-def with_both_kinds(story):
-    ALL[story.__name__] = [["python", "javascript"]]
-    return story
 
 
 def interrupt(device: Device, fault: str, *call) -> None:
@@ -135,6 +117,7 @@ def sync_raises_what_is_no_outage(user: User, kind) -> None:
     device.call("set", {"milk": "kept"})
     for tab in (0, 1):
         assert device.call("sync", WAIT_SECONDS_MAX, tab=tab) == "AccessDenied"
+        assert device.call("lastError", tab=tab).startswith("Denied: 403 AccessDenied")
     device.limits = {}
     device.restart()
     assert device.sync() == user.items() == {"milk": ["kept"]}
@@ -192,7 +175,7 @@ def tabs_share_one_copy_and_erase_it_only_knowingly(user: User, kind) -> None:
         )
         wait_until("it is sent", lambda tab=tab: f"tab{tab}" in user.items())
     # The one that syncs.
-    device.kill(device.tabs.pop(1 if isinstance(device, BrowserDevice) else 0))
+    device.kill(device.tabs.pop(0 if isinstance(device, PythonDevice) else 1))
     device.call("set", {"alone": "x"})
     assert len(device.sync()) == len(user.items()) == 3
 
@@ -205,7 +188,7 @@ def tabs_share_one_copy_and_erase_it_only_knowingly(user: User, kind) -> None:
     assert device.call("erase", False) is None
     assert device.call("set", {"late": "x"}, tab=0) == "Closed"
     assert [*user.partition.keys()] == ["alone", "tab0", "tab1", "unsent"]
-    wait_until("the copy is gone", lambda: not device.call("stored", device.name))
+    wait_until("the copy is gone", lambda: not device.call("stored"))
 
     device.link.set_up(False)
     device.restart()
@@ -258,16 +241,3 @@ def devices_give_back_what_a_restore_has_lost(user: User, *kinds) -> None:
         assert device.sync()[device.name] == ["two"]
     assert devices[0].sync() == devices[1].sync() == user.items()
     assert len(lost) == 3 and lost.items() <= user.items().items()
-
-
-def a_new_tab_takes_over_from_a_frozen_one(user: User, kind) -> None:
-    device = kind()
-    device.sync()
-    device.tabs[0].evaluate("() => { globalThis.fetch = () => new Promise(() => (globalThis.isStuck = true)) }")
-    device.call("count")
-    device.tabs[0].wait_for_function("globalThis.isStuck")
-    device.open()
-    assert device.sync() == user.items() == {"count": ["1"]}
-
-
-ALL[a_new_tab_takes_over_from_a_frozen_one.__name__] = [["javascript"]]

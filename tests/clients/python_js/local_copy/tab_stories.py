@@ -2,10 +2,9 @@
 
 from troupe_k2v import Write
 
-from .browser_stories import in_a_browser
+from .catalogue import for_each_kind
 from .devices import Device
 from .store import WAIT_SECONDS_MAX, User, wait_until
-from .stories import for_each_kind
 
 
 def reopen(device: Device, merge: str | None) -> None:
@@ -166,15 +165,3 @@ def a_tab_that_signs_in_again_takes_over_by_itself(user: User, kind) -> None:
 
     limits.clear()
     wait_until("the edit is sent", lambda: user.items() == {"count": ["1"]})
-
-
-@in_a_browser
-def the_return_of_the_network_does_not_let_a_signed_out_tab_stop_the_one_in_use(user: User, kind) -> None:
-    device = kind(limits={"prefix": "u/another/"})
-    device.open(credentials=user.credentials)
-    device.sync()
-
-    device.tabs[0].evaluate("dispatchEvent(new Event('online'))")
-    device.call("count")
-    assert device.sync() == user.items() == {"count": ["1"]}
-    assert "AccessDenied" not in device.call("observed")["errors"]

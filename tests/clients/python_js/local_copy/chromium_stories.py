@@ -1,20 +1,13 @@
-"""What only a browser meets: six connections for all tabs, frozen tabs, CORS, and a storage quota."""
+"""Where the simulation might be wrong about a browser: its six connections, frozen tabs, CORS, and a storage quota."""
 
 import json
 from contextlib import contextmanager
 
 from cluster import BUCKET, CORS
 
+from .catalogue import in_a_browser
 from .devices import BrowserDevice
 from .store import WAIT_SECONDS_MAX, User, wait_until
-from .stories import ALL, SAMPLE
-
-SAMPLE += ["a_slow_merge_holds_up_no_local_call_and_sees_later_edits", "ranges_are_those_of_the_store"]
-
-
-def in_a_browser(story):
-    ALL[story.__name__] = [["javascript"]]
-    return story
 
 
 def open_lists(device: BrowserDevice, tab, keys: list[str]) -> None:
@@ -64,7 +57,7 @@ def frozen(tab, script: str = "debugger"):
 
 @in_a_browser
 def fifty_copies_share_one_stream_also_as_they_come_and_go(user: User, kind) -> None:
-    user.cleanup.enter_context(user.store.lasting_cursors())
+    user.store.keep_cursors(user.cleanup)
     device = kind()
     device.call("close")
     [tab] = device.tabs
@@ -104,22 +97,6 @@ def more_buckets_and_tabs_than_connections_all_sync(user: User, kind) -> None:
 
     tabs.pop().close()
     exchange(user, tabs, "second")
-
-
-@in_a_browser
-def a_withdrawn_share_stops_no_other_copy(user: User, kind) -> None:
-    device = kind()
-    [tab] = device.tabs
-    withdrawn = f"{user.prefix}withdrawn"
-    open_lists(device, tab, [f"{user.prefix}kept/1", f"{user.prefix}kept/2", withdrawn])
-    await_live(tab)
-
-    device.limits = {"prefix": f"{user.prefix}kept/"}
-    user.store.bucket.revoke(user.prefix)
-    code = "(key) => lists[key].status.error?.code"
-    wait_until("it is denied", lambda: tab.evaluate(code, withdrawn) == "AccessDenied")
-    tab.evaluate("(key) => delete lists[key]", withdrawn)
-    exchange(user, [tab], "later")
 
 
 @in_a_browser
@@ -204,89 +181,11 @@ def a_browser_without_room_reads_its_copy_and_goes_on_later(user: User, kind) ->
 
 
 @in_a_browser
-def a_slow_merge_holds_up_no_local_call_and_sees_later_edits(user: User, kind) -> None:
+def a_new_tab_takes_over_from_a_frozen_one(user: User, kind) -> None:
     device = kind()
     device.sync()
-    device.link.set_up(False)
+    device.tabs[0].evaluate("() => { globalThis.fetch = () => new Promise(() => (globalThis.isStuck = true)) }")
     device.call("count")
-    user.partition.set("count", "100")
-    device.call("holdMerges")
-    device.link.set_up(True)
-    wait_until("merge has begun", lambda: device.call("observed")["merges"])
-
-    device.call("count")
-    assert device.call("entries") == {"count": ["2"]}
-    device.call("releaseMerges")
-    assert device.sync() == user.items() == {"count": ["102"]}
-
-
-@in_a_browser
-def ranges_are_those_of_the_store(user: User, kind) -> None:
-    device = kind()
-    # JavaScript's own order has the last two the other way round.
-    keys = [*(f"a/{n:03}" for n in range(130)), "a", "b", "b\0", "b\uffff", "b\U0001f600"]
-    device.call("set", dict.fromkeys(keys, "x"))
-    device.sync()
-    device.link.set_up(False)
-    device.call("set", {"a/000": None})
-    user.partition.delete("a/000")
-
-    script = "async (range) => (await (await import('/device.js')).copy.entries(range)).map(([key]) => key)"
-    for bounds in (
-        {},
-        {"prefix": "b"},
-        {"prefix": "a/", "limit": 2},
-        {"prefix": "a", "start": "a/010", "limit": 110},
-        {"start": "a/128", "end": "b\0"},
-        {"start": "b", "end": "a/128"},
-        {"limit": 0},
-    ):
-        for options in (bounds, bounds | {"reverse": True}):
-            expected = [key for key in user.partition.keys(**options) if not key.startswith("~copy/")]
-            assert device.tabs[0].evaluate(script, options) == expected, options
-
-
-@in_a_browser
-def a_first_sync_shows_its_progress_and_answers_meanwhile(user: User, kind) -> None:
-    device = kind()
-    [tab] = device.tabs
-    key = f"{user.prefix}large"
-    for first in range(0, 3000, 500):
-        user.store.bucket[key].set_many({f"{n:04}": "x" for n in range(first, first + 500)})
-
-    device.link.set_up(False)
-    open_lists(device, tab, [key])
-    listen = """(key) => {
-      globalThis.shown = []
-      lists[key].addEventListener('change', async ({ keys }) => {
-        shown.push([(await lists[key].getMany(keys)).length, lists[key].status.progress])
-      })
-    }"""
-    tab.evaluate(listen, key)
-    device.link.set_up(True)
-    await_live(tab)
-
-    wait_until("each item is announced once", lambda: sum(count for count, _ in tab.evaluate("shown")) == 3000)
-    steps = [progress for _, progress in tab.evaluate("shown") if progress]
-    assert len({step["received"] for step in steps}) >= 10, steps
-    assert steps[-1]["total"] == 3000
-    assert tab.evaluate("(key) => lists[key].status.progress", key) is None
-
-
-@in_a_browser
-def the_next_user_of_a_browser_neither_sees_nor_sends_the_edits_of_the_last(user: User, kind) -> None:
-    def sign_in(name: str | None) -> str | None:
-        device.call("close")
-        bucket = {"bucket": BUCKET, "endpoints": device.link.endpoints}
-        return device.call("open", device.name, bucket, user.partition.key, None, name)
-
-    device = kind()
-    device.link.set_up(False)
-    device.call("set", {"draft": "of Ann"})
-    assert sign_in(None) == sign_in("") == "InvalidRequest"
-
-    sign_in("bob")
-    device.link.set_up(True)
-    assert device.sync() == user.items() == {}
-    sign_in("ann")
-    assert device.sync() == user.items() == {"draft": ["of Ann"]}
+    device.tabs[0].wait_for_function("globalThis.isStuck")
+    device.open()
+    assert device.sync() == user.items() == {"count": ["1"]}

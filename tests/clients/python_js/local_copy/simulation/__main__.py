@@ -1,0 +1,91 @@
+"""Tries the `LocalCopy` of Python and that of JavaScript under virtual time, against a model of the store.
+
+    python -m local_copy.simulation PACKAGE TRIAL...
+
+PACKAGE is the folder of the JavaScript client. A trial is `stories` for all, the name of one, or SEED or SEED:STEPS for
+game.py. `python` or `javascript` among them leaves out the stories of only the other language.
+"""
+
+import os
+import random
+import secrets
+import signal
+import sys
+import tempfile
+import time
+import traceback
+import zlib
+from contextlib import ExitStack
+from pathlib import Path
+
+from .. import catalogue, game
+from ..store import User
+from . import audit, clock, python_device
+from .browser_device import Browser, SimulatedBrowser
+from .model import Store
+from .network import LINKS, SimulatedLink
+from .python_device import SimulatedPython
+
+
+def main(package: str, *trials: str) -> None:
+    # An event loop installs a handler of its own in place of the usual one.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    python_device.install()
+    catalogue.check()
+    languages = {*trials} & {*catalogue.LANGUAGES} or {*catalogue.LANGUAGES}
+
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as cleanup:
+        browser = Browser(Path(package), Path(folder) / "browser")
+        cleanup.callback(browser.close)
+        for trial in trials:
+            if trial[0].isdigit():
+                run(browser, Path(folder), game.play, ["python", "javascript", *map(int, trial.split(":"))])
+            elif trial not in languages:
+                for story in catalogue.select(trial, catalogue.SIMULATED):
+                    for kinds in story.casts:
+                        if languages & {*kinds}:
+                            run(browser, Path(folder), story.function, kinds)
+
+
+def run(browser: Browser, folder: Path, trial, arguments: list) -> None:
+    def play() -> None:
+        browser.start(seed)
+        with user.cleanup:
+            trial(user, *[kinds.get(argument, argument) for argument in arguments])
+        for link in LINKS.values():
+            audit.check(link.record)
+
+    name = f"{trial.__name__} {arguments}"
+    seed = zlib.crc32(name.encode())
+    random.seed(seed)
+    # Names decide the order of items, and so the course of a trial.
+    secrets.token_hex = lambda size: random.randbytes(size).hex()
+    clock.now = 0.0
+    LINKS.clear()
+
+    # In the game, a tab's steps take time, so that its tasks overtake each other.
+    disk_ms = 2 if trial is game.play else 0
+    user = User(Store(), ExitStack(), SimulatedLink)
+    kinds = {
+        "python": lambda user=user, **options: SimulatedPython(user, folder, "", options),
+        "javascript": lambda user=user, **options: SimulatedBrowser(user, browser, disk_ms, options),
+    }
+    began = time.perf_counter()
+    try:
+        clock.run(play)
+    except BaseException:
+        print(f"FAILED in the simulation at {clock.now:.3f} s: {name}", *user.log[-60:], sep="\n")
+        raise
+    print(f"passed in {time.perf_counter() - began:.2f} s: {name}", flush=True)
+
+
+if __name__ == "__main__":
+    status = 0
+    try:
+        main(*sys.argv[1:])
+    except BaseException:
+        traceback.print_exc()
+        status = 1
+    # An orderly end would run the `finally` blocks of all killed processes.
+    sys.stdout.flush()
+    os._exit(status)

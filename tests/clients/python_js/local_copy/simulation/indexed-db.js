@@ -1,0 +1,203 @@
+// As much of IndexedDB as database.js uses. A transaction takes effect in one task of its tab.
+//
+// A profile's `databases` map each name to its `stores` and `connections`. No store is changed after
+// its commit, so a backup is a reference.
+
+import { Buffer } from 'node:buffer'
+import { loop, schedule } from './tasks.js'
+
+export const IDBKeyRange = {
+  bound(low, high, isLowOpen = false, isHighOpen = false) {
+    const [from, to] = [low, high].map(comparable)
+    const isEmpty = from > to || (from === to && (isLowOpen || isHighOpen))
+    if (isEmpty) throw new DOMException('the range is empty', 'DataError')
+    return (key) => (isLowOpen ? key > from : key >= from) && (isHighOpen ? key < to : key <= to)
+  },
+}
+
+export const indexedDB = {
+  cmp: (one, other) => compare(comparable(one), comparable(other)),
+
+  databases() {
+    const { tab } = loop
+    const list = () => Array.from(tab.profile.databases.keys(), (name) => ({ name })).reverse()
+    return new Promise((resolve) => schedule(tab, () => resolve(list())))
+  },
+
+  open(name) {
+    const { tab } = loop
+    const request = {}
+    const attempt = () => {
+      const existing = tab.profile.databases.get(name)
+      if (existing?.isDoomed) return existing.afterDeletion.push(() => schedule(tab, attempt))
+
+      const database = existing ?? newDatabase({})
+      request.result = new Connection(name, database, tab)
+      request.transaction = { abort: () => (request.error = new DOMException('', 'AbortError')) }
+      if (!existing) request.onupgradeneeded()
+      if (request.error) return request.onerror()
+
+      tab.profile.databases.set(name, database)
+      request.onsuccess()
+    }
+    schedule(tab, attempt)
+    return request
+  },
+
+  deleteDatabase(name) {
+    const { tab } = loop
+    const request = {}
+    schedule(tab, () => {
+      const database = tab.profile.databases.get(name)
+      if (!database) return request.onsuccess()
+
+      database.isDoomed = true
+      for (const each of database.connections) schedule(each.tab, () => each.onversionchange?.())
+      deleteIfUnused(tab.profile, name)
+      schedule(tab, () => (database.connections.size ? request.onblocked() : request.onsuccess()))
+    })
+    return request
+  },
+}
+
+export function newDatabase(stores) {
+  return { stores, durable: stores, connections: new Set(), isDoomed: false, afterDeletion: [] }
+}
+
+function deleteIfUnused(profile, name) {
+  const database = profile.databases.get(name)
+  if (!database?.isDoomed || database.connections.size) return
+  profile.databases.delete(name)
+  database.afterDeletion.forEach((resume) => resume())
+}
+
+class Connection {
+  constructor(name, database, tab) {
+    Object.assign(this, { name, database, tab })
+    database.connections.add(this)
+    tab.onKill.push(() => this.close())
+  }
+
+  createObjectStore(name, { keyPath } = {}) {
+    const store = { keyPath, unique: [], rows: new Map() }
+    this.database.stores[name] = store
+    return { createIndex: (_, field, { unique } = {}) => unique && store.unique.push(field) }
+  }
+
+  transaction(_, mode, { durability } = {}) {
+    if (!this.database.connections.has(this)) throw new DOMException('closed', 'InvalidStateError')
+    return new Transaction(this, mode === 'readwrite', durability)
+  }
+
+  close() {
+    this.database.connections.delete(this)
+    deleteIfUnused(this.tab.profile, this.name)
+  }
+}
+
+class Transaction {
+  #tab
+  #requests = []
+
+  constructor({ database, tab }, writes, durability) {
+    this.#tab = tab
+    schedule(tab, () => this.#execute(database, writes, durability), tab.profile.settings.diskMs)
+  }
+
+  objectStore(name) {
+    const request = (work) => {
+      const pending = { work: (stores) => work(stores[name], pending) }
+      this.#requests.push(pending)
+      return pending
+    }
+    const write = (value, key, mayReplace) => {
+      const copy = structuredClone(value)
+      return request((store) => put(store, copy, key ?? copy[store.keyPath], mayReplace))
+    }
+    const listKeys = (store, field) =>
+      sorted(store).filter(({ value }) => value[field] !== undefined)
+        .sort((one, other) => compare(one.value[field], other.value[field]))
+        .map(({ key }) => key)
+
+    return {
+      get: (key) => request(({ rows }) => structuredClone(rows.get(comparable(key))?.value)),
+      getAll: (range, limit) =>
+        request((store) => sorted(store, range).slice(0, limit || undefined).map(valueOf)),
+      openCursor: (range) =>
+        request((store, pending) => this.#cursor(pending, sorted(store, range))),
+      index: (field) => ({
+        getAllKeys: (_, limit) =>
+          request((store) => listKeys(store, field).slice(0, limit || undefined)),
+      }),
+      add: (value) => write(value, undefined, false),
+      put: (value, key) => write(value, key, true),
+      delete: (key) => request(({ rows }) => rows.delete(comparable(key))),
+      clear: () => request(({ rows }) => rows.clear()),
+    }
+  }
+
+  commit() {}
+
+  abort() {
+    this.#requests = []
+  }
+
+  #execute(database, writes, durability) {
+    const copyOf = ([name, store]) => [name, { ...store, rows: new Map(store.rows) }]
+    const stores = writes
+      ? Object.fromEntries(Object.entries(database.stores).map(copyOf))
+      : database.stores
+
+    try {
+      for (const request of this.#requests) request.result = request.work(stores)
+      if (writes && this.#tab.profile.settings.isFull) {
+        throw new DOMException('full', 'QuotaExceededError')
+      }
+    } catch (error) {
+      this.error = error
+      return schedule(this.#tab, () => this.onabort({ type: 'abort' }))
+    }
+
+    database.stores = stores
+    if (durability === 'strict') database.durable = stores
+    schedule(this.#tab, () => {
+      for (const request of this.#requests) request.onsuccess?.()
+      this.oncomplete?.({ type: 'complete' })
+    })
+  }
+
+  /** It goes backwards. */
+  #cursor(request, rows) {
+    if (!rows.length) return null
+    const advance = () => {
+      request.result = this.#cursor(request, rows)
+      request.onsuccess()
+    }
+    return { value: valueOf(rows.pop()), continue: () => schedule(this.#tab, advance) }
+  }
+}
+
+function put({ rows, unique }, value, key, mayReplace) {
+  const isTaken = (field) => [...rows.values()].some((row) => row.value[field] === value[field])
+  if (unique.some(isTaken) || (!mayReplace && rows.has(comparable(key)))) {
+    throw new DOMException('taken', 'ConstraintError')
+  }
+  rows.set(comparable(key), { key, value })
+}
+
+function sorted({ rows }, range) {
+  return [...rows.keys()].filter(range ?? (() => true)).sort(compare).map((key) => rows.get(key))
+}
+
+function valueOf(row) {
+  return structuredClone(row.value)
+}
+
+/** Bytes become a string with the same order. */
+function comparable(key) {
+  return key instanceof Uint8Array ? Buffer.from(key).toString('latin1') : key
+}
+
+function compare(one, other) {
+  return Number(one > other) - Number(one < other)
+}

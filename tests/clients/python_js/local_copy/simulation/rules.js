@@ -1,0 +1,59 @@
+// JavaScript's pure rules, for twin_stories.py. Each function takes one case, and returns its result.
+
+import { Merges } from './src/local-copy/merges.js'
+import * as position from './src/local-copy/position.js'
+import { accountFor, receiptOf } from './src/local-copy/receipt.js'
+import { Record } from './src/local-copy/record.js'
+import { Content } from './src/values.js'
+import { DELETE } from './troupe-k2v.js'
+
+export const rules = {
+  async record({ before, now, name, parameters }) {
+    const record = await changes[name](new Record(before), ...parameters)
+    const canWrite = record.differs && (record.base.length < 2 || record.tokens.length)
+    return {
+      ...record,
+      differs: record.differs,
+      isUnsent: record.isUnsent,
+      isSendable: record.isSendable,
+      unmerged: record.unmerged,
+      growth: record.growth,
+      shown: record.shown(now),
+      expiries: record.local.map((value) => record.expiryOf(value)),
+      nextWrite: canWrite ? record.nextWrite() : null,
+    }
+  },
+
+  position({ before, name, parameters }) {
+    const [eventId, isReady] = parameters
+    position[name](before, eventId, { isReady })
+    return { ...before, eventId: position.eventIdOf(before) }
+  },
+
+  receipt: (value) => receiptOf(new Content('', { sk: '', v: [value] })),
+}
+
+const changes = {
+  edited: (record, values, edit, now, isUpdate, hasMerge) =>
+    record.edited(values, edit, now, { isUpdate, hasMerge }),
+  reverted: (record, edit, refusal) => record.reverted(edit, refusal),
+  withoutBase: (record) => record.withoutBase(),
+  confirmed: (record, write) => record.confirmed(write),
+  accountFor: (record, receipt, item, lastEdit) => accountFor(receipt, record, item, lastEdit),
+
+  async received(record, item, hasMerge) {
+    const merges = new Merges('', merge)
+    const mergeValues = hasMerge ? (...sides) => merges.resultFor(record, sides) : undefined
+    record.received(item, mergeValues)
+    await merges.run()
+    return record.received(item, mergeValues)
+  },
+}
+
+/** As `merge` of twin_stories.py. */
+function merge(base, local, remote) {
+  const letters = [base, local, remote].map((side) => side.text() ?? (side.isUnknown ? '?' : '-'))
+  const digest = letters.reduce((sum, letter, at) => sum + (at + 1) * letter.charCodeAt(0), 0) % 7
+  if (digest === 6) throw new Error('this merge fails')
+  return 'abcde'[digest] ?? DELETE
+}
