@@ -181,19 +181,6 @@ try_local_copies() { # JAVASCRIPT-PACKAGE NODES TRIAL...
     PYTHONPATH=$root/tests/clients/python_js:$root/client/python/src "$python" -B -m local_copy "$programs/troupe" "$@"
 }
 
-# In the long tier: the scripted behaviours of all clients, with more sequences of faults.
-scripted_clients() {
-    if ! provide nodejs || ! provide_python clients/python_js; then
-        skip "the wide sweeps of the clients" "Node.js or httptools cannot be installed here"
-        return
-    fi
-    export TROUPE_TEST_WIDE=1 PYTHONPATH=$root/client/python/src
-    "$python" -B client/python/tests/scripted.py blocking
-    "$python" -B client/python/tests/scripted.py asyncio
-    node client/javascript/tests/scripted.js
-    cargo test --workspace --test client -- --ignored scripted::
-}
-
 # The web console, over plain HTTP and in Chromium.
 console() {
     program

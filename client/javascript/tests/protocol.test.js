@@ -293,6 +293,44 @@ test('a function for credentials that hangs or fails is an outage', async () => 
   })
 })
 
+test('a signal ends each call that waits, and nothing is sent after it', async () => {
+  const calls = [
+    (items, signal) => items.update('a', () => '1', { signal }),
+    (items, signal) => items.incr('a', { signal }),
+    (items, signal) => items.insert('a', '1', { signal }),
+    (items, signal) => items.take({ wait: 600, signal }),
+    (items, signal) => items.poll('a', 't', { signal }),
+    (items, signal) => items.keys({ signal }).next(),
+    (items, signal) => new Lock(items, 'a').acquire({ signal }),
+    (items, signal) => new Queue(items).take({ wait: 600, signal }),
+  ]
+  for (const call of calls) {
+    const cancel = new AbortController()
+    let requests = 0
+    const answer = () => {
+      requests++
+      setTimeout(() => cancel.abort(), 1)
+      return slowDown('40')
+    }
+    await answeredBy(answer, async (kv) => {
+      for (const _ of ['during the call', 'before it']) {
+        await assert.rejects(call(kv.partition('p'), cancel.signal), { name: 'AbortError' })
+      }
+    }, { endpoints: 'http://one' })
+    assert.equal(requests, 1, `${call}`)
+  }
+})
+
+test('a call that lacks what it is about is refused', () =>
+  answeredBy(() => new Response('[{}]'), async (kv) => {
+    const items = kv.partition('p')
+    await refuses(() => items.replace('a', '1'), /needs the option `etag`/)
+    await refuses(() => items.insert('a', null), /not a value/)
+    await refuses(() => kv.write([{ partitionKey: 'p', sortKey: 'a' }]), /needs a `value`/)
+    await refuses(() => kv.watch([]), /at least one partition/)
+    await refuses(() => kv.watch({ allPartitions: true }, { since: '1' }), /or only options/)
+  }))
+
 /** Expects `call` to be refused by the client itself, with this message. A stream is started. */
 function refuses(call, message) {
   const run = async () => (await call())?.next?.()

@@ -8,7 +8,7 @@ import { createInterface } from 'node:readline'
 import { Duplex } from 'node:stream'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
-import { Bucket, DELETE, K2VError, Lock, NEVER, Queue, RateLimit } from 'troupe-k2v'
+import { Bucket, Conflict, DELETE, K2VError, Lock, NEVER, Queue, RateLimit } from 'troupe-k2v'
 
 const NODES = fileURLToPath(new URL('../../../tests/clients/python_js/scripted', import.meta.url))
 
@@ -23,6 +23,8 @@ const ERRORS = {
   LockLost: 'lock_lost',
   LeaseLost: 'lease_lost',
 }
+
+const CONSTANTS = { never: NEVER, delete: DELETE }
 
 const CONNECTION_FAILURES = {
   refused: { syscall: 'connect' },
@@ -147,7 +149,7 @@ const note = (text) => nodes.tell('note', { text })
 const report = (error) => note(`reported ${ERRORS[error.name]}`)
 
 function optionsOf(options) {
-  const convert = ([name, value]) => [camelCase(name), value === 'never' ? NEVER : value]
+  const convert = ([name, value]) => [camelCase(name), CONSTANTS[value] ?? value]
   return Object.fromEntries(Object.entries(options).map(convert))
 }
 
@@ -176,7 +178,6 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
     isHeld: () => held.isHeld,
     renew: () => held.renew(),
     release: () => held.release(),
-    hold: (_, seconds) => lock.hold(() => sleep(seconds)),
     put: async (options, value) => void (await queue.put(value, options)),
     takeJobs: async (options) => (jobs = await queue.take(options)),
     ack: () => jobs[0].ack(),
@@ -220,6 +221,13 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
       return seen
     },
 
+    hold({ fails }, seconds) {
+      return lock.hold(async () => {
+        await sleep(seconds)
+        if (fails) throw new Conflict('the work has failed')
+      })
+    },
+
     async acquire(options) {
       try {
         held = await lock.acquire(options)
@@ -229,11 +237,12 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
       }
     },
 
-    async work({ then = 'ack', stopAfter }, count, seconds) {
+    async work({ then = 'ack', stopAfter, extends: lease }, count, seconds) {
       const stop = new AbortController()
       if (stopAfter) sleep(stopAfter).then(() => stop.abort())
       const worked = []
       for await (const job of queue.jobs({ signal: stop.signal })) {
+        if (lease) await job.extend({ lease })
         await sleep(seconds)
         if (worked.push([plain(job), then === 'leave' ? null : await job[then]()]) === count) break
       }

@@ -45,6 +45,11 @@ ERRORS = {
     k2v.LeaseLost: "lease_lost",
 }
 
+CONSTANTS = {"never": k2v.NEVER, "delete": k2v.DELETE}
+
+BUFFER_BYTES = 40_000
+"""What a socket accepts without a wait."""
+
 TICK = 1e-6
 """Each wait lasts this much longer, so that rounding cannot stop the time."""
 
@@ -167,11 +172,14 @@ class Socket:
             raise ssl.SSLCertVerificationError
 
     def send(self, data: bytes) -> int:
+        self.sendall(data[:BUFFER_BYTES])
+        return min(len(data), BUFFER_BYTES)
+
+    def sendall(self, data: bytes) -> None:
         self._request += data
         head, _, body = self._request.partition(b"\r\n\r\n")
         if not body or f"content-length: {len(body)}\r\n".encode() in head:
             self._go_on("request", text=self._request.decode())
-        return len(data)
 
     def recv(self, _: int) -> bytes:
         end = CLOCK.now + self._timeout
@@ -199,7 +207,6 @@ class Socket:
     def __enter__(self) -> "Socket":
         return self
 
-    sendall = send
     setblocking = setsockopt = shutdown = close = __exit__ = _ignore
 
 
@@ -216,6 +223,9 @@ class Loop(asyncio.SelectorEventLoop):
 
     async def sock_connect(self, sock: Any, address: Any) -> None:
         sock.connect(address)
+
+    async def sock_sendall(self, sock: Any, data: Any) -> None:
+        sock.sendall(data)
 
     async def sock_recv(self, sock: Any, nbytes: int) -> Any:
         while True:
@@ -325,7 +335,7 @@ class Trial:
         await done(self._items.resolve(key, lambda item: b"+".join(item.values), **expiry))
 
     def _do_write(self, *entries: dict[str, Any]) -> object:
-        writes = [k2v.Write("p", entry.pop("key"), entry.pop("value"), **options_of(entry)) for entry in entries]
+        writes = [k2v.Write("p", entry.pop("key"), **options_of(entry)) for entry in entries]
         return self._bucket.write(writes)
 
     def _do_partitions(self, **options: object) -> object:
@@ -366,13 +376,18 @@ class Trial:
     def _do_release(self) -> object:
         return self._lease.release()
 
-    async def _do_hold(self, seconds: float) -> None:
+    async def _do_hold(self, seconds: float, fails: bool = False) -> None:
+        async def work() -> None:
+            await done(self._do_sleep(seconds))
+            if fails:
+                raise k2v.Conflict("the work has failed")
+
         if self._is_async:
             async with self._lock.hold():
-                await asyncio.sleep(seconds)
+                await work()
         else:
             with self._lock.hold():
-                time.sleep(seconds)
+                await work()
 
     async def _do_put(self, value: str, **options: object) -> None:
         await done(self._queue.put(value, **options))
@@ -390,7 +405,9 @@ class Trial:
     def _do_extend(self, **options: object) -> object:
         return self._jobs[0].extend(**options)
 
-    async def _do_work(self, count: int, seconds: float, then: str = "ack", stop_after: float | None = None) -> object:
+    async def _do_work(
+        self, count: int, seconds: float, then: str = "ack", stop_after: float = 0, extends: float = 0
+    ) -> object:
         if stop_after and self._is_async:
             asyncio.get_running_loop().call_later(stop_after, raise_signal, signal.SIGTERM)
         elif stop_after:
@@ -399,6 +416,8 @@ class Trial:
         worked = []
         async with aclosing(elements(self._queue)) as jobs:
             async for job in jobs:
+                if extends:
+                    await done(job.extend(extends))
                 await done(self._do_sleep(seconds))
                 worked.append([plain(job), None if then == "leave" else await done(getattr(job, then)())])
                 if len(worked) == count:
@@ -408,7 +427,7 @@ class Trial:
 
 
 def options_of(options: dict[str, Any]) -> dict[str, Any]:
-    return {name: k2v.NEVER if value == "never" else value for name, value in options.items()}
+    return {name: CONSTANTS.get(value, value) for name, value in options.items()}
 
 
 def class_of(error: k2v.K2VError) -> str:

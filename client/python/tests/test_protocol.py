@@ -9,6 +9,7 @@ import os
 import signal
 import socket
 import ssl
+import struct
 import subprocess
 import tempfile
 import threading
@@ -16,6 +17,7 @@ import time
 import traceback
 import unittest
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -198,6 +200,55 @@ class Protocol(unittest.TestCase):
         self.assertEqual(next(watch), k2v.CursorMoved("2"))
         self.assertRaises(k2v.Denied, next, watch)
         self.assertEqual(resumed, ["0", "2"])
+
+    def test_a_plain_write_avoids_a_connection_that_was_closed_while_the_program_was_busy(self) -> None:
+        listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        endpoint = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        pool = self.enterContext(ThreadPoolExecutor(1))
+        self.addCleanup(listener.shutdown, socket.SHUT_RDWR)
+
+        def answer() -> socket.socket:
+            connection, _ = listener.accept()
+            connection.recv(1 << 16)
+            connection.sendall(b'HTTP/1.1 200 OK\r\ncontent-length: 22\r\n\r\n[{"ct":"t","etag":""}]')
+            return connection
+
+        async def insert_thrice(bucket: Any) -> None:
+            # The server closes in order, and then with a reset.
+            for resets in (0, 1, 0):
+                answered = pool.submit(answer)
+                if asyncio.iscoroutine(written := bucket["p"].insert("a", "1")):
+                    await written
+                with answered.result() as connection:
+                    connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
+
+        for kind in (k2v.Bucket, k2v.AsyncBucket):
+            asyncio.run(insert_thrice(kind("b", endpoint, KEY)))
+
+    def test_a_second_answer_to_one_request_is_refused(self) -> None:
+        answer = b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\na"
+        response = Response()
+        self.assertRaises(ConnectionError, response.feed, answer * 2)
+        self.assertEqual((response.body, response.keeps_alive), ([b"a"], False))
+
+    def test_a_cancelled_worker_ends_with_its_cancellation(self) -> None:
+        async def cancel_a_worker() -> None:
+            listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+            listener.setblocking(False)
+            bucket = k2v.AsyncBucket("b", f"http://127.0.0.1:{listener.getsockname()[1]}", KEY)
+            worker = asyncio.ensure_future(anext(aiter(k2v.AsyncQueue(bucket["p"]))))
+            connection, _ = await asyncio.get_running_loop().sock_accept(listener)
+            worker.cancel()
+            with connection, self.assertRaises(asyncio.CancelledError):
+                await worker
+
+        asyncio.run(cancel_a_worker())
+
+    def test_a_presigned_url_has_one_of_four_methods_and_lasts_at_most_a_week(self) -> None:
+        items: Any = k2v.Bucket("b", "http://node", KEY)["p"]
+        self.assertIn("X-Amz-Expires=604800&", items.presign("a", expires_in=604_800))
+        self.assertRaises(k2v.InvalidRequest, items.presign, "a", expires_in=604_801)
+        self.assertRaises(k2v.InvalidRequest, items.presign, "a", method="POST")
 
     def test_a_tls_record_that_arrives_in_parts_does_not_end_the_body(self) -> None:
         response = Response()

@@ -539,6 +539,9 @@ impl Task {
         let mut jobs = jobs.take(step.count());
         let mut worked = Vec::new();
         while let Some(job) = jobs.try_next().await? {
+            if let Some(lease) = step.seconds("extends") {
+                job.extend(lease).await?;
+            }
             sleep(seconds(&step.args[1]).unwrap()).await;
             let name = shown(&job);
             let was_held = match step.option("then") {

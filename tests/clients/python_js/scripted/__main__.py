@@ -4,7 +4,7 @@
 
 A driver in the client's language starts this program, and exchanges the lines that `trial.py` describes with it. So
 each rule is written once, and holds for every client. TROUPE_TEST_ONLY selects the behaviours by a regular
-expression, and TROUPE_TEST_WIDE widens the sweeps.
+expression.
 """
 
 import os

@@ -137,6 +137,9 @@ class Store:
 
     def _failed(self, key: str, reason: str) -> Refusal:
         failed = {"pk": "p", "sk": key, "reason": reason, **self.items[key].tags}
+        if reason == "aboveMax":
+            # A rate limit's counter always expires.
+            failed["expires"] = 2e9
         return Refusal(412, "PreconditionFailed", failed=[failed])
 
     def _sum(self, op: dict) -> int:

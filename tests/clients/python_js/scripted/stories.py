@@ -56,17 +56,24 @@ def identified_write_is_repeated_until_its_deadline(client: Client) -> None:
         for fault, errors in [
             ("refused", ["unavailable"]),
             ("foreign", ["unavailable"]),
-            ("unapplied", ["unavailable", "unknown"]),
+            # Python knows that it has sent each copy once. A browser or hyper may have sent another by itself.
+            ("unapplied", ["unknown" if client.name in ("JavaScript", "Rust") else "unavailable"]),
             ("lost", ["unknown"]),
             ("frozen", ["unknown"]),
         ]:
             node = Node().outage(fault)
             trial = client.run(node, step("sleep", 1), step("incr", "a"), deadline=deadline)
-            assert trial.last.error in errors
+            # A random pause may end in the last millisecond, and leave the next copy no time for its answer.
+            is_cut_short = client.name == "Rust" and trial.last.at - 1 > deadline - 0.001
+            assert trial.last.error in errors or is_cut_short
             assert deadline - 5 <= trial.last.at - 1 <= deadline + 1.1
             assert len(ids(node.attempts)) <= 1 or fault == "foreign"
             assert 3 <= len(node.attempts) < 70, "a silent node uses up only a part of the deadline, and pauses grow"
             assert fault == "frozen" or max(gaps(node.attempts)) <= 5.1
+
+    # The cluster forgets an id after ten minutes, however long the call was asked to wait.
+    trial = client.run(Node(["silent"] * 99), step("take", wait=20), deadline=600)
+    assert trial.last.error == "unknown" and 595 <= trial.last.at < 601.1
 
     trial = client.run(Node().outage("refused", end=50), step("sleep", 1), step("incr", "a"))
     assert trial.last.value == 1
@@ -125,6 +132,11 @@ def statuses_have_their_classes(client: Client) -> None:
         for call in (step("get", "a"), step("insert", "a", "x"), step("incr", "a")):
             trial = client.run(Node([fault]), call)
             assert (trial.last.error, len(trial.node.attempts)) == (error, 1)
+    # Only the refusal that a rate limit or a lock expects is an answer.
+    for call in (step("hit", "visitor"), step("acquire")):
+        assert client.run(Node([Fault(412, "PreconditionFailed")]), call).last.error == "precondition"
+    assert client.run(Node(), *[step("hit", "visitor")] * 3).results == [[True, 1], [True, 0], [False, 0]]
+
     for status in (302, 400, 401, 403, 412):
         assert client.run(Node([Fault(status)]), step("insert", "a", "x")).last.error is None
 
@@ -221,7 +233,25 @@ def id_stays_although_the_clock_is_corrected(client: Client) -> None:
         assert trial.last.value == 1 and len(ids(node.attempts)) == 1
 
 
+def date_of_a_proxy_sets_no_clock(client: Client) -> None:
+    wrong = Fault(404, headers=(("date", "Sat, 01 Jan 2000 00:00:00 GMT"),))
+    trial = client.run(Node([wrong] * 5), step("get", "a"), step("incr", "a"))
+    assert trial.last.value == 1 and len(trial.node.attempts) == 6
+
+    unreadable = Fault(503, "ServiceUnavailable", (("date", "soon"),))
+    assert client.run(Node([unreadable]), step("incr", "a"), step("incr", "a")).results == [1, 2]
+
+
 def endless_corrections_end(client: Client) -> None:
+    for call in (step("poll", "a", "t0", timeout=50), step("take", wait=50), step("work", 1, 1)):
+        trial = client.run(Node(["expired"] * 99), call, renewable=True)
+        assert trial.last.error == "denied" and len(trial.node.attempts) <= 5
+
+        # Credentials without a function cannot be renewed.
+        node = Node()
+        node.token_life = 7
+        assert client.run(node, call).last.error == "denied" and len(node.attempts) == 1
+
     for fault in ("skewed", "expired", Fault(400, "RequestIdTooNew")):
         trial = client.run(Node([fault] * 99), step("incr", "a"), renewable=True)
         assert trial.last.error in ("denied", "invalid") and len(trial.node.attempts) <= 5
@@ -323,6 +353,33 @@ def update_and_resolve_yield_to_a_faster_writer(client: Client) -> None:
     assert trial.last.error == "precondition" and len(trial.notes) == 64 and 5 < trial.last.at < 64
 
 
+def resolve_gives_up_after_64_rounds(client: Client) -> None:
+    node = Node()
+    node.store.put("a", "1", "2")
+    node.store.insert = lambda _: [node.store.put("a", "1", "2").tags]
+    trial = client.run(node, step("resolve", "a"))
+    assert trial.last.error == "precondition" and len(node.sent("insert", "batch")) == 64 and trial.last.at > 5
+
+
+def contradictory_arguments_send_nothing(client: Client) -> None:
+    both = {"expires_in": 5, "expires_at": SOON}
+    calls = [step(call, "a", "x", **both) for call in ("set", "create", "insert")]
+    calls += [step(call, "a", **both) for call in ("incr", "touch", "update", "resolve")]
+    calls += [
+        step("touch", "a"),
+        step("delete", "a", token="t1", etag='"e1"'),
+        step("poll", "a", "", timeout=1),
+        step("write", {"key": "a", "value": "x", "token": "t1", "condition": "absent"}),
+        step("write", {"key": "a", "value": "delete"}),
+        step("write", {"key": "a", "value": "delete", "token": "t1", "expires_in": 5}),
+    ]
+    trial = client.run(Node(items=ITEMS), *calls)
+    assert trial.results == ["invalid"] * len(calls) and not trial.node.attempts
+
+    trial = client.run(Node(items=ITEMS), step("write", {"key": "a", "value": "delete", "token": "t1"}))
+    assert "a" not in trial.node.store.live()
+
+
 def listings_keep_their_range_on_every_page(client: Client) -> None:
     items = {key: key for key in ("a", "b1", "b2", "b3", "b4", "b5", "c")}
     for call in ("items", "keys", "partitions"):
@@ -400,7 +457,7 @@ def silence_ends_a_finite_wait_after_the_grace(client: Client) -> None:
             assert 13.9 <= ended.at <= 14.1 and trial.node.attempts[-1].at <= 14.1
 
         # A request that the end cuts short says less than the refusal before it.
-        trial = client.run(Node(["unavailable"]).outage("frozen", start=0.0005), step(call, wait=0))
+        trial = client.run(Node(["unavailable", "frozen"]), step(call, wait=0))
         assert trial.last.error == "unknown" and "ServiceUnavailable" in trial.last.message
 
     # The refused claim is settled, also if its first answer was lost.
@@ -433,6 +490,11 @@ def slow_node_keeps_its_calls(client: Client) -> None:
     for call in (step("get", "a"), step("incr", "a"), step("insert", "a", "x", token="t1")):
         trial = client.run(Node([Late(10)], ITEMS), call, endpoints=2)
         assert not trial.last.error and len(trial.node.attempts) == 1
+
+    # An upload on a slow link looks like a frozen node, so after a failure it gets its time.
+    node = Node(["reset", Late(15)]).outage("frozen", start=0.5, endpoint=1)
+    assert not client.run(node, step("set", "a", "x" * (160 << 10)), endpoints=2).last.error
+    assert [attempt.endpoint for attempt in node.attempts] == [0, 1]
 
     # A plain write that was sent stays even with a node that freezes.
     for options in ({}, {"token": "t1"}):
@@ -505,6 +567,11 @@ def watch_reconnects_after_silence_and_errors(client: Client) -> None:
         node = Node([stream(STREAM["reset"], 2)]).outage(fault, end=70)
         trial = client.run(node, step("watch", 2))
         assert trial.last.value == WATCHED[:2] and trial.last.at < 120 and len(node.attempts) < 200
+
+
+def broken_watch_moves_to_the_next_endpoint(client: Client) -> None:
+    trial = client.run(Node(["cut"]), step("watch", 2), endpoints=2)
+    assert [attempt.endpoint for attempt in trial.node.attempts] == [0, 1]
 
 
 def watch_ends_at_an_event_that_it_cannot_read(client: Client) -> None:
@@ -618,6 +685,16 @@ def work_learns_whether_its_lock_was_lost(client: Client) -> None:
     assert client.run(Node().outage("denied", end=25), step("hold", 45)).last.error is None
 
 
+def failing_work_releases_its_lock(client: Client) -> None:
+    trial = client.run(Node(), step("hold", 15, fails=True), step("sleep", 100))
+    assert trial.results == ["precondition"] and trial.node.attempts[-1].at < 15.1
+    assert trial.node.attempts[-1].request.op["delete"]
+
+    # Neither a failed release nor the loss of the lock hides the error of the work.
+    for seconds in (5, 45):
+        assert client.run(Node().outage("denied"), step("hold", seconds, fails=True)).last.error == "precondition"
+
+
 # --- Queues
 
 
@@ -649,6 +726,10 @@ def iterated_job_is_renewed_after_each_third(client: Client) -> None:
     for then, left in [("ack", []), ("retry", ["first"])]:
         trial = client.run(Node([None, Late(4)], jobs=[Job("first")]), step("work", 1, 12, then=then))
         assert trial.last.value == [["first#1", True]] and trial.node.store.names() == left
+
+    # A longer lease that the worker has asked for is not cut short.
+    trial = client.run(Node(jobs=[Job("first")]), step("work", 1, 45, extends=90))
+    assert [round(attempt.at) for attempt in trial.node.sent("transact")] == [0, 30, 40, 45]
 
     # The job before is no longer renewed, and a failed renewal is followed by another within the lease.
     trial = client.run(Node(jobs=[Job("first"), Job("second")]), step("work", 2, 15, then="leave"))

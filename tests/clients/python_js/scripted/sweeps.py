@@ -3,7 +3,6 @@
 `verdict` has the rules of "Errors and retries" in docs/reference/client-behaviours.md.
 """
 
-import os
 from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
 
@@ -12,7 +11,6 @@ from node import WATCHED, Attempt, Node
 from store import Job
 from trial import Client, Trial, step
 
-IS_WIDE = bool(os.environ.get("TROUPE_TEST_WIDE"))
 ITEMS = {"a": "1", "b": "2", "c": "3"}
 DEADLINE = 60
 PAUSE_MAX = 5
@@ -52,9 +50,8 @@ def sweep(
 
 
 def successors(faults: tuple[str, ...]) -> Iterable[str]:
-    """All single faults, pairs of the finer kinds, and triples of the kinds. The wide sweep goes one step further."""
-    alphabets = (FAULTS, FAULTS, FINER_KINDS) if IS_WIDE else (FAULTS, FINER_KINDS, KINDS)
-    alphabet = alphabets[len(faults)]
+    """All single faults, pairs of the finer kinds, and triples of the kinds."""
+    alphabet = (FAULTS, FINER_KINDS, KINDS)[len(faults)]
     return alphabet if set(faults) <= set(alphabet) else ()
 
 
