@@ -64,6 +64,14 @@ impl AcceptGate {
                 // Best effort: the connection closes either way.
                 let _ = client.send(NOT_READ_ANSWER);
             }
+
+            // A socket that is shut down fails `accept`, which the server logs as an error. Its
+            // accepting thread may be late to pause, and does not tell when it has.
+            let refuses_already = matches!(socket.device_index_v4(), Ok(Some(_)));
+            if refuses_already {
+                continue;
+            }
+
             // Systems that cannot do this close the socket when the server ends.
             if let Err(error) = socket.shutdown(Shutdown::Read) {
                 log::debug!("a listening socket stays open until the server ends: {error}");
@@ -247,6 +255,24 @@ mod tests {
             accepted.read_exact(&mut [0]).unwrap();
             accepted.write_all(b"x").unwrap();
             early.read_exact(&mut [0]).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_thread_that_accepts_after_the_stop_finds_no_client_and_no_error() {
+        let folder = tempfile::tempdir().unwrap();
+        for addr in [
+            ListenAddr::Tcp("127.0.0.1:0".into()),
+            ListenAddr::Tcp("[::]:0".into()),
+            ListenAddr::Unix(folder.path().join("k2v.sock")),
+        ] {
+            let bound = BoundSocket::bind(&addr).unwrap();
+            let gate = bound.gate().unwrap();
+            gate.stop_accepting();
+            gate.close();
+
+            let late = gate.sockets[0].accept().unwrap_err();
+            assert_eq!(late.kind(), io::ErrorKind::WouldBlock, "{addr:?}");
         }
     }
 

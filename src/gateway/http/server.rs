@@ -2,7 +2,7 @@
 
 use super::gateway::Gateway;
 use super::k2v::Service;
-use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE, LEAVE_ROUNDS_MAX, WORKER_DRAIN};
+use super::limits::{DRAIN_S, HANDSHAKE, LEAVE, LEAVE_ROUNDS_MAX, WORKER_DRAIN};
 use super::request_log::RequestLog;
 use super::sigv4::VerifierConfig;
 use crate::budget::Budgets;
@@ -77,9 +77,7 @@ impl K2vStop {
     pub async fn take_leave(&self) {
         self.gate.stop_accepting();
         tokio::time::sleep(HANDSHAKE).await;
-        // Accepting from a closed socket would be an error in the log.
         self.handle.pause().await;
-        tokio::time::sleep(ACCEPT_PAUSED).await;
         self.gate.close();
         self.leaving.begin();
 
@@ -101,6 +99,8 @@ impl K2vStop {
     pub async fn stop(&self) {
         self.leaving.begin();
         self.stopping.begin();
+        // A slow handshake may have entered the backlog since the port was closed.
+        self.gate.close();
         self.handle.stop(true).await;
     }
 }
