@@ -1,7 +1,6 @@
 //! Tokens on writes, ETags, and writes that take effect only on a condition.
 
 use serde_json::{Value, json};
-use troupe_harness::admin::{READ, WRITE};
 use troupe_harness::{Client, Item, Response, base64, check_error, shared_node, unique};
 
 const RACERS: usize = 6;
@@ -329,24 +328,6 @@ fn a_batch_that_cannot_be_decided_in_one_step_is_refused() {
     client
         .insert_batch(&(0..1000).map(item).collect())
         .expect(204);
-}
-
-#[test]
-fn a_condition_needs_the_permissions_to_read_and_to_write() {
-    let node = shared_node();
-    let admin = node.admin();
-    let bucket = unique("conditions");
-    let id = admin.create_bucket(&bucket);
-    for (permissions, status) in [(&[READ][..], 403), (&[WRITE], 403), (&[READ, WRITE], 412)] {
-        let key = admin.create_key(&unique("key"), &node.credentials.region);
-        admin.allow(&id, &key, permissions);
-        let client = node.client().in_bucket(&bucket).with_key(&key);
-        put_if(&client, "pk", "sk", ("if-match", "*"), "x").expect(status);
-        call_if(&client, "DELETE", "pk", ("if-match", "*")).expect(status);
-        client
-            .insert_batch(&json!([{ "pk": "pk", "sk": "sk", "v": null, "if": "exists" }]))
-            .expect(status);
-    }
 }
 
 #[test]

@@ -52,6 +52,7 @@ mod metrics;
 mod model;
 mod operator;
 mod peers;
+mod permission_table;
 mod permissions;
 mod pipeline;
 mod poll_item;

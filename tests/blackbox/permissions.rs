@@ -1,70 +1,8 @@
-//! Permissions: what a key may do, per bucket, and which bucket a name means to it.
+//! Permissions: how they end, what they hide, and which bucket a name means to a key.
 
 use serde_json::json;
-use troupe_harness::admin::{OWNER, READ, WRITE};
-use troupe_harness::{Client, Response, check_error, shared_node, unique};
-
-/// Every call that takes the permission to read, and every one that takes the permission to write.
-fn reading_and_writing(client: &Client, token: &str) -> (Vec<Response>, Vec<Response>) {
-    let head = client.call(client.request("HEAD", Some("pk"), &[("sort_key", "sk")]));
-    let mut reads = vec![
-        client.get("pk", "sk"),
-        client.poll("pk", "sk", token, "1"),
-        client.index(&[]),
-        client.search(&json!([{ "partitionKey": "pk" }])),
-        client.poll_range("pk", &json!({})),
-    ];
-    if head.status != 200 {
-        assert_eq!(head.status, 403);
-    }
-    reads.retain(|answer| !matches!(answer.status, 200 | 304));
-    let mut writes = vec![
-        client.put("pk", "other", None, "x"),
-        client.delete("pk", "sk", Some(token)),
-        client.insert_batch(&json!([{ "pk": "pk", "sk": "other", "v": "" }])),
-        client.delete_batch(&json!([{ "partitionKey": "pk", "prefix": "other" }])),
-    ];
-    writes.retain(|answer| !matches!(answer.status, 200 | 204));
-    (reads, writes)
-}
-
-#[track_caller]
-fn check_denied(answers: &[Response], expected: usize) {
-    assert_eq!(answers.len(), expected);
-    for answer in answers {
-        check_error(answer, 403, "AccessDenied");
-    }
-}
-
-#[test]
-fn each_call_takes_the_permission_that_the_contract_names() {
-    let node = shared_node();
-    let admin = node.admin();
-    let bucket = unique("permissions");
-    let id = admin.create_bucket(&bucket);
-    admin.allow(&id, &node.credentials, &[READ, WRITE]);
-    let master = node.client().in_bucket(&bucket);
-    let token = master.write("pk", "sk", None, "x").token;
-    let key = |permissions: &[&str]| {
-        let key = admin.create_key(&unique("key"), &node.credentials.region);
-        admin.allow(&id, &key, permissions);
-        key
-    };
-    for (permissions, reads_denied, writes_denied) in [
-        (&[][..], 5, 4),
-        (&[READ][..], 0, 4),
-        (&[WRITE][..], 5, 0),
-        (&[READ, WRITE][..], 0, 0),
-    ] {
-        let client = master.with_key(&key(permissions));
-        let (reads, writes) = reading_and_writing(&client, &token);
-        check_denied(&reads, reads_denied);
-        check_denied(&writes, writes_denied);
-    }
-    let owner = key(&[OWNER]);
-    let client = master.with_key(&owner);
-    check_error(&client.put("pk", "never", None, "x"), 403, "AccessDenied");
-}
+use troupe_harness::admin::{READ, WRITE};
+use troupe_harness::{Client, check_error, shared_node, unique};
 
 #[test]
 fn a_permission_that_is_taken_back_is_gone_at_once() {

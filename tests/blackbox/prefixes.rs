@@ -141,18 +141,6 @@ fn a_key_with_a_prefix_reaches_its_partitions_and_no_other() {
 }
 
 #[test]
-fn reading_and_writing_have_a_prefix_each() {
-    let node = shared_node();
-    let tenants = Tenants::new(&node);
-    let ann = tenants.restricted(&[READ], "u/");
-    node.admin()
-        .allow_prefix(&tenants.id, &ann.credentials, &[WRITE], ANN);
-    tenants.check_rights(&ann, "u/ann/a", true, true);
-    tenants.check_rights(&ann, "u/bob/a", true, false);
-    tenants.check_rights(&ann, "a", false, false);
-}
-
-#[test]
 fn the_index_reveals_no_other_partition_from_either_end() {
     let node = shared_node();
     let tenants = Tenants::new(&node);

@@ -1,8 +1,6 @@
 //! Take hands each value to at most one client.
 
-use crate::prefixes::Tenants;
 use serde_json::{Value, json};
-use troupe_harness::admin::{READ, WRITE};
 use troupe_harness::{Client, Response, base64, check_error, shared_node, unique};
 
 fn take(client: &Client, pk: &str, body: &Value) -> Response {
@@ -152,48 +150,6 @@ fn a_take_that_is_not_understood_deletes_nothing() {
             .expect(400);
     }
     assert!(client.read(&pk, "a").holds(&[Some("a")]));
-}
-
-#[test]
-fn a_take_needs_the_permissions_to_read_and_to_write() {
-    let node = shared_node();
-    let admin = node.admin();
-    let bucket = unique("take");
-    let id = admin.create_bucket(&bucket);
-    for (permissions, status) in [(&[READ][..], 403), (&[WRITE], 403), (&[READ, WRITE], 200)] {
-        let key = admin.create_key(&unique("key"), &node.credentials.region);
-        admin.allow(&id, &key, permissions);
-        take(
-            &node.client().in_bucket(&bucket).with_key(&key),
-            "pk",
-            &json!({}),
-        )
-        .expect(status);
-    }
-}
-
-#[test]
-fn a_take_or_a_condition_needs_a_partition_within_the_prefixes_of_both_permissions() {
-    let node = shared_node();
-    let tenants = Tenants::new(&node);
-    for (wide, narrow) in [(READ, WRITE), (WRITE, READ)] {
-        let client = tenants.restricted(&[wide], "u/");
-        node.admin()
-            .allow_prefix(&tenants.id, &client.credentials, &[narrow], "u/ann/");
-        for (pk, of_take, of_write) in [("u/ann/jobs", 200, 412), ("u/bob/jobs", 403, 403)] {
-            take(&client, pk, &json!({})).expect(of_take);
-            client
-                .call(
-                    client
-                        .put_request(pk, "sk", None, "x")
-                        .with("if-match", "*"),
-                )
-                .expect(of_write);
-            client
-                .insert_batch(&json!([{ "pk": pk, "sk": "sk", "v": null, "if": "exists" }]))
-                .expect(of_write);
-        }
-    }
 }
 
 #[test]

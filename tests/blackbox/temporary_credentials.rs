@@ -30,68 +30,6 @@ fn credentials_with_a_prefix_reach_its_partitions_and_no_other() {
 }
 
 #[test]
-fn every_form_of_signature_carries_the_token_and_its_restriction() {
-    let node = shared_node();
-    let tenants = Tenants::new(&node);
-    let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
-    for presigned_for in [None, Some(Duration::from_secs(300))] {
-        for states_payload in [true, false] {
-            let signing = Signing {
-                presigned_for,
-                states_payload,
-                ..ann.signing()
-            };
-            let put = |pk| {
-                ann.exchange(
-                    &ann.credentials
-                        .sign_as(ann.put_request(pk, "sk", None, "x"), &signing),
-                )
-            };
-            put("u/ann/a").expect(204);
-            assert!(check_error(&put("u/bob/a"), 403, "AccessDenied").contains(ANN));
-        }
-    }
-}
-
-#[test]
-fn the_rights_are_those_that_both_the_policy_and_the_key_have_now() {
-    let node = shared_node();
-    let tenants = Tenants::new(&node);
-    let admin = node.admin();
-    let parent = tenants.restricted(&[READ, WRITE], ANN);
-    let check = |changes, pk, may_read, may_write| {
-        tenants.check_rights(&delegate(&parent, &changes), pk, may_read, may_write);
-    };
-    check(json!({}), "u/bob/a", false, false);
-    check(json!({ "prefix": "u/" }), "u/bob/a", false, false);
-    check(json!({ "prefix": "u/bob/" }), "u/bob/a", false, false);
-    check(json!({ "prefix": "u/bob/" }), "u/ann/a", false, false);
-    check(
-        json!({ "prefix": "u/", "write": false }),
-        "u/ann/a",
-        true,
-        false,
-    );
-    check(
-        json!({ "bucket": tenants.id, "read": false }),
-        "u/ann/a",
-        false,
-        true,
-    );
-    let user = delegate(&parent, &json!({}));
-    admin.deny(&tenants.id, &parent.credentials, &[WRITE]);
-    tenants.check_rights(&user, "u/ann/a", true, false);
-    admin
-        .post(
-            "/v2/DeleteKey",
-            &[("id", &parent.credentials.key_id)],
-            &json!(null),
-        )
-        .expect(200);
-    tenants.check_rights(&user, "u/ann/a", false, false);
-}
-
-#[test]
 fn other_buckets_of_the_key_look_like_missing_ones() {
     let node = shared_node();
     let tenants = Tenants::new(&node);

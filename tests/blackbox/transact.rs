@@ -2,10 +2,8 @@
 
 use crate::prefixes::Tenants;
 use serde_json::{Value, json};
-use troupe_harness::admin::{READ, WRITE};
-use troupe_harness::{
-    Client, Request, Response, Signing, base64, check_error, now_s, shared_node, unique,
-};
+use troupe_harness::admin::WRITE;
+use troupe_harness::{Client, Request, Response, base64, check_error, now_s, shared_node, unique};
 
 /// A moment in the year 3000.
 const FAR: f64 = 32_503_680_000.125;
@@ -319,66 +317,9 @@ fn a_transaction_that_is_not_understood_does_nothing() {
 }
 
 #[test]
-fn the_operations_decide_which_permissions_a_transaction_needs() {
+fn a_key_that_may_not_read_learns_nothing_from_its_results() {
     let node = shared_node();
-    let tenants = Tenants::new(&node);
-    // Each has the other permission too, but for other partitions.
-    let [reader, writer] = [(READ, WRITE), (WRITE, READ)].map(|(here, elsewhere)| {
-        let client = tenants.restricted(&[here], "u/ann/");
-        node.admin()
-            .allow_prefix(&tenants.id, &client.credentials, &[elsewhere], "u/bob/");
-        client
-    });
-    let delegate = |access: &str| {
-        let policy = json!({ "expires": now_s() + 3600, "bucket": tenants.id, "prefix": "u/ann/", access: true });
-        tenants.restricted(&[READ, WRITE], "u/").delegated(&policy)
-    };
-    for (reader, writer) in [(reader, writer), (delegate(READ), delegate(WRITE))] {
-        for (op, of_reader, of_writer) in [
-            (json!({ "sk": "k", "get": true }), 200, 403),
-            (json!({ "sk": "none", "if": "exists" }), 412, 403),
-            (json!({ "sk": "k", "set": "" }), 403, 200),
-            (json!({ "sk": "k", "enqueue": "" }), 403, 200),
-            (json!({ "sk": "k", "set": "", "if": "exists" }), 403, 403),
-            (json!({ "sk": "k", "delete": true, "get": true }), 403, 403),
-            (json!({ "sk": "k", "add": 0 }), 403, 403),
-            (json!({ "sk": "k", "touch": true, "ttl": 1 }), 403, 403),
-        ] {
-            for (client, status) in [(&reader, of_reader), (&writer, of_writer)] {
-                transact(client, "u/ann/p", &json!([op])).expect(status);
-                transact(client, "u/cat/p", &json!([op])).expect(403);
-            }
-        }
-        assert_eq!(
-            result_of(&writer, "u/ann/p", &json!({ "sk": "k", "delete": true })),
-            json!({ "sk": "k" })
-        );
-    }
-}
-
-#[test]
-fn a_presigned_url_must_cover_its_operations() {
-    let node = shared_node();
-    let client = node.client();
-    let pk = unique("presigned");
-    let request = transaction(&client, &pk, &json!([{ "sk": "k", "set": "" }]));
-    let open = client.exchange(&client.credentials.presign(request.clone()));
-    assert!(check_error(&open, 400, "InvalidRequest").contains("hash of its body"));
-    let take = client
-        .request("POST", Some(&pk), &[("take", "")])
-        .with_body("{}".to_owned());
-    check_error(
-        &client.exchange(&client.credentials.presign(take)),
-        400,
-        "InvalidRequest",
-    );
-    client
-        .exchange(&client.credentials.sign_as(
-            request,
-            &Signing {
-                presigned_for: Some(std::time::Duration::from_secs(300)),
-                ..Signing::default()
-            },
-        ))
-        .expect(200);
+    let writer = Tenants::new(&node).restricted(&[WRITE], "u/ann/");
+    let result = result_of(&writer, "u/ann/a", &json!({ "sk": "sk", "delete": true }));
+    assert_eq!(result, json!({ "sk": "sk" }));
 }

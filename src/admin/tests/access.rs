@@ -5,7 +5,7 @@ async fn status(api: &Api, path: &str, token: Option<&str>) -> u16 {
     api.raw("GET", path, token, "").await.0.as_u16()
 }
 
-fn tokens() -> PortTokens {
+pub(super) fn tokens() -> PortTokens {
     PortTokens {
         admin: secret("root"),
         metrics: secret("numbers"),
@@ -14,22 +14,9 @@ fn tokens() -> PortTokens {
 }
 
 #[actix_rt::test]
-async fn a_port_requires_the_admin_token_for_everything_but_health() {
-    let api = Api::new(ListenerAuth::Port, tokens()).await;
-    assert_eq!(status(&api, "/v2/ListBuckets", Some("root")).await, 200);
-    for token in [None, Some("wrong"), Some(""), Some("numbers")] {
-        assert_eq!(
-            status(&api, "/v2/ListBuckets", token).await,
-            403,
-            "{token:?}"
-        );
-    }
+async fn a_node_without_a_layout_is_not_ready() {
     let api = Api::without_layout(ListenerAuth::Port, tokens()).await;
-    assert_eq!(
-        status(&api, "/readyz", None).await,
-        503,
-        "no layout has been applied"
-    );
+    assert_eq!(status(&api, "/readyz", None).await, 503);
 }
 
 #[actix_rt::test]
@@ -95,11 +82,7 @@ async fn a_node_that_restarts_without_a_majority_takes_no_token_that_may_have_be
 }
 
 #[actix_rt::test]
-async fn metrics_have_a_token_of_their_own() {
-    let api = Api::new(ListenerAuth::Port, tokens()).await;
-    assert_eq!(status(&api, "/metrics", Some("numbers")).await, 200);
-    assert_eq!(status(&api, "/metrics", Some("root")).await, 200);
-    assert_eq!(status(&api, "/metrics", None).await, 403);
+async fn metrics_without_a_token_of_their_own_are_open_unless_they_require_one() {
     let open = Api::new(
         ListenerAuth::Port,
         PortTokens {
@@ -138,39 +121,6 @@ async fn a_port_without_any_token_says_what_to_set() {
 }
 
 #[actix_rt::test]
-async fn a_stored_token_is_valid_within_its_scope_until_it_expires() {
-    let api = Api::new(ListenerAuth::Port, tokens()).await;
-    let make = json!({ "scope": ["ListBuckets"] }).to_string();
-    let (_, made) = api
-        .raw("POST", "/v2/CreateAdminToken", Some("root"), &make)
-        .await;
-    let made: Value = serde_json::from_str(&made).unwrap();
-    let id = made["id"].as_str().unwrap();
-    let token = made["secretToken"].as_str().unwrap();
-    assert_eq!(status(&api, "/v2/ListBuckets", Some(token)).await, 200);
-    assert_eq!(status(&api, "/v2/ListKeys", Some(token)).await, 403);
-    assert_eq!(
-        status(&api, "/v2/ListBuckets", Some(&format!("{token}x"))).await,
-        403
-    );
-    assert_eq!(
-        status(&api, "/v2/ListBuckets", Some(&format!("{id}."))).await,
-        403
-    );
-    let expire = json!({ "expiration": "2020-01-01T00:00:00Z" }).to_string();
-    let (changed, _) = api
-        .raw(
-            "POST",
-            &format!("/v2/UpdateAdminToken?id={id}"),
-            Some("root"),
-            &expire,
-        )
-        .await;
-    assert_eq!(changed, StatusCode::OK);
-    assert_eq!(status(&api, "/v2/ListBuckets", Some(token)).await, 403);
-}
-
-#[actix_rt::test]
 async fn unsupported_calls_are_refused_by_name_and_unknown_ones_are_not_found() {
     let api = Api::on_socket().await;
     for (method, path) in [
@@ -203,7 +153,7 @@ async fn unsupported_calls_are_refused_by_name_and_unknown_ones_are_not_found() 
 }
 
 /// Creates a token through the port, using the configured admin token.
-async fn made(api: &Api, body: Value) -> (String, String) {
+pub(super) async fn made(api: &Api, body: Value) -> (String, String) {
     let (status, made) = api
         .raw(
             "POST",

@@ -5,6 +5,7 @@ mod keys;
 mod layout;
 mod nodes;
 mod openapi;
+mod permissions;
 mod workers;
 
 use super::*;
