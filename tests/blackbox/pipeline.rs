@@ -269,20 +269,6 @@ fn entries_pay_for_their_bytes_in_both_directions_and_keep_to_the_quota() {
 }
 
 #[test]
-fn padding_and_malformed_bodies_count_towards_the_rate_of_bytes() {
-    let node = Node::dev();
-    for padding in [b' ', b'x'] {
-        let master = Tenants::new(&node).master;
-        let ann = delegate(&master, &json!({ "prefix": ANN, "bytesPerSecond": 1000 }));
-        let mut request = ann.pipeline_request(&[read(OWN, "sk")]);
-        request.body.resize(100_000, padding);
-
-        assert_ne!(ann.call(request.clone()).status, 429);
-        check_error(&ann.call(request), 429, "SlowDown");
-    }
-}
-
-#[test]
 fn an_error_stays_small_however_much_of_the_request_it_quotes() {
     let node = Node::dev();
     let client = node.client();

@@ -6,7 +6,9 @@ use crate::temporary_credentials::delegate;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use troupe_harness::{Client, Connection, Node, Response, check_error, wait_for_status};
+use troupe_harness::{
+    Client, Connection, Node, Request, Response, Signing, check_error, wait_for_status,
+};
 
 const OWN: &str = "u/ann/a";
 
@@ -264,6 +266,88 @@ fn refused_requests_count_unless_their_credentials_have_expired() {
     );
     probe(&expired, OWN).expect(403);
     probe(&user(ANN), OWN).expect(404);
+}
+
+/// Signed requests of about 100 kB that a node reads, and of which it stores nothing.
+fn fruitless_requests(user: &Client, own: &str) -> Vec<(&'static str, Request)> {
+    let transaction =
+        json!({ "ops": [{ "sk": "k", "set": "AAAA".repeat(25_000), "if": "exists" }] });
+    let pipeline = |pk| user.pipeline_request(&[json!({ "pk": pk, "transact": transaction })]);
+    let lone = |pk| {
+        let request = user.request("POST", Some(pk), &[("transact", "")]);
+        request.with_body(transaction.to_string())
+    };
+    let padded = |padding| {
+        let mut request = user.pipeline_request(&[json!({ "pk": own, "sk": "k" })]);
+        request.body.resize(100_000, padding);
+        user.sign(request)
+    };
+    let altered = |request| {
+        let mut signed = user.sign(request);
+        signed.body.reverse();
+        signed
+    };
+    let chunked = |mut request: Request| {
+        let size = format!("{:x}\r\n", request.body.len());
+        request.body = [size.as_bytes(), &request.body, b"\r\n0\r\n\r\n"].concat();
+        request.with("transfer-encoding", "chunked")
+    };
+    let unsigned = Signing {
+        covers_body: false,
+        ..user.signing()
+    };
+    let unstated = Signing {
+        states_payload: false,
+        ..user.signing()
+    };
+    let sign_as = |request, signing| user.credentials.sign_as(request, signing);
+
+    vec![
+        ("a wrong digest", altered(lone(own))),
+        ("a pipeline with a wrong digest", altered(pipeline(own))),
+        ("the same in chunks", chunked(altered(pipeline(own)))),
+        ("an unsigned pipeline", sign_as(pipeline(own), &unsigned)),
+        ("a padded pipeline", padded(b' ')),
+        ("a malformed pipeline", padded(b'x')),
+        ("an entry that a debt refuses", user.sign(pipeline(own))),
+        ("a forbidden entry", user.sign(pipeline("other"))),
+        (
+            "a forbidden call that states no hash",
+            sign_as(lone("other"), &unstated),
+        ),
+    ]
+}
+
+#[test]
+fn a_body_that_was_read_counts_however_its_request_fails() {
+    let node = Node::dev();
+    let master = node.client();
+    for at in 0..fruitless_requests(&master, OWN).len() {
+        let own = format!("u/{at}/");
+        let user = delegate(&master, &json!({ "prefix": own, "bytesPerSecond": 1000 }));
+        let (name, request) = fruitless_requests(&user, &own).swap_remove(at);
+        // The node may hang up before it has read the body, which only a 429 lets it do.
+        let is_refused = || {
+            let answer = Connection::open(node.addr).unwrap().call(&request);
+            answer.map_or(true, |answer| answer.status == 429)
+        };
+
+        assert!(!is_refused(), "{name}");
+        // A pipeline passes a debt once, because its entries may be small.
+        assert!(is_refused() || is_refused(), "{name}");
+    }
+}
+
+#[test]
+fn the_error_for_a_forbidden_request_counts_towards_the_rate_of_bytes() {
+    let node = Node::dev();
+    let ann = delegate(
+        &node.client(),
+        &json!({ "prefix": ANN, "bytesPerSecond": 10 }),
+    );
+    // The error repeats the path.
+    ann.get(&"x".repeat(1000), "sk").expect(403);
+    probe(&ann, OWN).expect(429);
 }
 
 #[test]

@@ -17,7 +17,7 @@ pub(crate) const ANONYMOUS_BYTES_MAX: usize = 128 << 20;
 pub(crate) const ANSWERS_BYTES_MAX: usize = 256 << 20;
 
 /// Bytes that one request may hold without being counted. The connection limit bounds their total.
-pub(crate) const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
+pub const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 
 /// How long a response waits for free space. After that: 503.
 pub(crate) const SHARE_TIMEOUT: Duration = Duration::from_secs(30);

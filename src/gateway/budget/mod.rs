@@ -163,6 +163,14 @@ impl Budget {
         share.grow_to(amount).map(|()| share)
     }
 
+    /// A share for memory that is in use already, and so cannot be refused. It may overdraw the
+    /// budget, which then refuses the account's next requests.
+    pub(crate) fn overdraw(self: &Arc<Budget>, payer: Payer, amount: usize) -> Share {
+        let mut share = self.empty_share(payer);
+        share.resize(amount);
+        share
+    }
+
     /// A share of one unit. An account that holds nothing always gets it.
     pub(crate) fn take_one(self: &Arc<Budget>, payer: Payer) -> Result<Share, BudgetExhausted> {
         let mut share = self.empty_share(payer);
@@ -362,6 +370,10 @@ impl Share {
     /// Whether the share holds nothing.
     pub(crate) fn is_empty(&self) -> bool {
         self.amount == 0
+    }
+
+    pub(crate) fn amount(&self) -> usize {
+        self.amount
     }
 
     /// Grows the share to at least `amount`.

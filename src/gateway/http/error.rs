@@ -419,7 +419,7 @@ impl ApiError {
     }
 
     /// The answer: `{"code","message","region","path","requestId"}`.
-    pub(crate) fn response(&self, region: &str, raw_path: &str) -> HttpResponse {
+    pub fn response(&self, region: &str, raw_path: &str) -> HttpResponse {
         self.log("a request failed");
         let (status, code) = self.status_and_code();
 

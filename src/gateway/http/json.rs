@@ -1,7 +1,8 @@
 //! JSON, written straight into the buffer that goes to the client.
 //!
 //! Strings carry no needless escape (non-ASCII and `/` stand as they are): clients borrow them from
-//! the answer.
+//! the answer. Each escape has its shortest form, so a text of a request's body is no longer in the
+//! answer that repeats it.
 
 use base64::Engine;
 use std::io::Write;
@@ -17,6 +18,16 @@ pub(crate) fn push_string(out: &mut Vec<u8>, text: &str) {
     }
     out.extend_from_slice(rest);
     out.push(b'"');
+}
+
+/// The length of `text` as a JSON string.
+pub(crate) fn string_bytes(text: &str) -> usize {
+    if !text.bytes().any(needs_escape) {
+        return text.len() + 2;
+    }
+    let mut out = Vec::new();
+    push_string(&mut out, text);
+    out.len()
 }
 
 /// Appends a JSON string, or `null`.
@@ -84,6 +95,8 @@ fn push_escape(out: &mut Vec<u8>, byte: u8) {
         b'\n' => b'n',
         b'\r' => b'r',
         b'\t' => b't',
+        0x08 => b'b',
+        0x0c => b'f',
         _ => {
             let _ = write!(out, "\\u{byte:04x}");
             return;
@@ -135,6 +148,11 @@ mod tests {
             let mut out = Vec::new();
             push_string(&mut out, &text);
             prop_assert_eq!(serde_json::from_slice::<String>(&out).unwrap(), text);
+        }
+
+        #[test]
+        fn no_text_is_longer_than_its_shortest_json(text in "[\\x00-\\x7fé]{0,200}") {
+            prop_assert_eq!(string_bytes(&text), serde_json::to_string(&text).unwrap().len());
         }
 
         #[test]

@@ -11,8 +11,8 @@ pub(crate) const UNUSED_BODY_BYTES_MAX: usize = 64 << 10;
 /// Characters of the explanation that is kept for a refused request. The rest is cut off.
 pub(super) const REFUSAL_DETAIL_CHARS: usize = 240;
 
-/// Bytes of an error's message. It may quote any part of a body, and no budget counts an error's
-/// response. The middle of a longer one is left out.
+/// Bytes of an error's message. It may quote any part of a body, and no memory is reserved for it.
+/// The middle of a longer one is left out.
 pub(super) const ERROR_MESSAGE_BYTES_MAX: usize = 2 << 10;
 
 /// The same for the path in an error. That of any valid partition key fits.
@@ -168,12 +168,9 @@ pub(crate) const FAN_OUT_BURST: Duration = Duration::from_millis(40);
 pub(crate) const FAN_OUT_PAGE_OVERHEAD: Duration = Duration::from_micros(50);
 
 /// How long a stopping node still accepts connections that were being established. Nothing is
-/// measured of their clients yet, so this covers a round trip to a distant site. A slower one is
-/// reset.
+/// measured of their clients yet, so this covers a round trip to a distant site. A slower one gets
+/// 408, or is reset.
 pub(crate) const HANDSHAKE: Duration = Duration::from_millis(200);
-
-/// How long the accepting thread gets to stop.
-pub(crate) const ACCEPT_PAUSED: Duration = Duration::from_millis(2);
 
 /// How long a stopping node waits for a busy worker to admit the connections in its queue. After
 /// that they are reset.

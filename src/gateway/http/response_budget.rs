@@ -117,13 +117,32 @@ impl ResponseBudget {
 }
 
 /// Resizes an estimated share to the response's length, and holds it until the response is sent.
-pub(crate) fn attach_share(response: HttpResponse, mut share: Share) -> HttpResponse {
-    share.set_size(match response.body().size() {
-        BodySize::Sized(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
-        // A stream counts its pages itself.
-        BodySize::Stream | BodySize::None => 0,
-    });
+pub(crate) fn attach_share(mut response: HttpResponse, mut share: Share) -> HttpResponse {
+    share.set_size(sized_bytes(&response));
+    if !share.is_empty() {
+        response.extensions_mut().insert(HasShare);
+    }
     hold(response, share)
+}
+
+/// Marks a response whose whole length is counted.
+struct HasShare;
+
+/// The bytes of a response that must be counted, and that have no share of their own.
+pub(crate) fn uncounted_bytes(response: &HttpResponse) -> usize {
+    let bytes = sized_bytes(response);
+    if bytes <= UNCOUNTED_BYTES_MAX || response.extensions().contains::<HasShare>() {
+        return 0;
+    }
+    bytes
+}
+
+/// Zero for a stream, which counts its pages itself.
+pub(crate) fn sized_bytes(response: &HttpResponse) -> usize {
+    match response.body().size() {
+        BodySize::Sized(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
+        BodySize::Stream | BodySize::None => 0,
+    }
 }
 
 /// Counts a response until it is sent, unless it is too small to have a share.

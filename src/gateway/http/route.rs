@@ -10,7 +10,7 @@ pub struct Target<'a> {
     /// The bucket, by name or id.
     pub(crate) bucket: Cow<'a, str>,
     /// Everything after the bucket's slash; `None` without one. May be empty.
-    pub(crate) partition_key: Option<Cow<'a, str>>,
+    pub partition_key: Option<Cow<'a, str>>,
 }
 
 /// A request that is not a call.

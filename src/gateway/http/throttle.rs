@@ -10,10 +10,12 @@ use super::limits::{
     THROTTLE_PAUSE_MAX, THROTTLE_PAUSE_MIN, THROTTLED_CHUNK_BYTES_MAX, THROTTLED_CHUNKS_PER_S_MIN,
     THROTTLED_SILENCE, THROTTLED_TRICKLE_BYTES,
 };
+use super::response_budget::sized_bytes;
 use crate::call::Call;
-use crate::rate::{Measure, RateExceeded, RateLimiter, Usage};
+use crate::rate::{Allowance, Measure, RateExceeded, RateLimiter, Usage};
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BodyStream, BoxBody, MessageBody};
+use actix_web::http::StatusCode;
 use bytes::Bytes;
 use futures_util::stream::try_unfold;
 use std::future::poll_fn;
@@ -43,29 +45,88 @@ pub(super) fn usage(grant: &Grant, call: Call, bytes: Option<u64>) -> Usage {
     if call == Call::Revoke && !grant.requester().account().is_user() {
         Usage::Admitted(0)
     } else if call == Call::Pipeline {
-        // The least that one of its entries can use.
-        Usage::Request(Some(0))
+        // The least that one of its entries can use. Like any chunked body, that of a pipeline waits
+        // for a debt.
+        Usage::Request(bytes.map(|_| 0))
     } else {
         Usage::Request(bytes)
     }
 }
 
-/// Charges a request whose head is refused with `error`. Returns that error, or a 429 beyond the
-/// rate. Expired and revoked credentials are not charged, or their holder could use up the rate of
-/// their successors.
+/// Charges a request whose head is refused with `error`, after `read_bytes` of its body were read.
+/// Returns that error, or a 429 beyond the rate. Expired and revoked credentials are not charged, or
+/// their holder could use up the rate of their successors.
 pub(super) fn refused(
     rates: &RateLimiter,
     requester: &Requester,
     control: &ControlSnapshot,
+    read_bytes: u64,
     error: ApiError,
 ) -> ApiError {
     let Ok(key) = requester.live_key(control) else {
         return error;
     };
     rates
-        .admit(&requester.allowance(key.limits), Usage::Request(Some(0)))
+        .admit(
+            &requester.allowance(key.limits),
+            Usage::Request(Some(read_bytes)),
+        )
         .err()
         .map_or(error, ApiError::from)
+}
+
+/// Charges the body of the error for a request that no call has seen, unless it is a 429.
+pub(super) fn send_refusal(
+    rates: &RateLimiter,
+    requester: &Requester,
+    control: &Control,
+    response: &HttpResponse,
+) {
+    // The answer to a pipeline is none: its entries pay for their lines.
+    let status = response.status();
+    if status.is_success() || status == StatusCode::TOO_MANY_REQUESTS {
+        return;
+    }
+
+    if let Ok(key) = requester.live_key(&control.snapshot()) {
+        let bytes = sized_bytes(response) as u64;
+        let usage = Usage::Refused { requests: 0, bytes };
+        rates.charge(&requester.allowance(key.limits), usage);
+    }
+}
+
+/// Charges a pipeline as one request with its body, if it fails or is dropped before its entries
+/// start.
+pub(super) struct UnpaidPipeline<'r> {
+    rates: &'r RateLimiter,
+    /// `None` once its entries pay.
+    allowance: Option<Allowance>,
+    /// Zero for a chunked body until it is whole, because [`MeteredBody`] charges a part.
+    pub(super) body_bytes: u64,
+}
+
+impl<'r> UnpaidPipeline<'r> {
+    pub(super) fn new(rates: &'r RateLimiter, grant: &Grant, length: Option<u64>) -> Self {
+        UnpaidPipeline {
+            rates,
+            allowance: Some(grant.allowance()),
+            body_bytes: length.unwrap_or(0),
+        }
+    }
+
+    pub(super) fn leave_to_entries(mut self) {
+        self.allowance = None;
+    }
+}
+
+impl Drop for UnpaidPipeline<'_> {
+    fn drop(&mut self) {
+        if let Some(allowance) = &self.allowance {
+            let bytes = self.body_bytes;
+            self.rates
+                .charge(allowance, Usage::Refused { requests: 1, bytes });
+        }
+    }
 }
 
 /// Charges a chunked body, also if its request fails or is dropped while it is read.

@@ -34,6 +34,12 @@ impl RateLimiter {
         Ok(())
     }
 
+    /// Charges a [`Usage::Refused`].
+    pub(crate) fn charge(&self, allowance: &Allowance, usage: Usage) {
+        let charged = self.admit(allowance, usage);
+        debug_assert!(charged.is_ok(), "what is spent never waits");
+    }
+
     /// Decides like [`RateLimiter::admit`], and charges nothing.
     pub(crate) fn check(&self, allowance: &Allowance, usage: Usage) -> Result<(), RateExceeded> {
         if allowance.restricts(usage) {

@@ -152,12 +152,18 @@ pub fn session_token(input: &[u8]) {
     }
 }
 
-/// The bodies of the batch calls and of PollRange.
+/// The body of each call.
+///
+/// # Panics
+/// If an answer or an error is longer than the memory that its request has reserved.
 pub fn body(input: &[u8]) {
     k2v::parse_bodies(input, &token_key());
 }
 
 /// A request line's path and query, and an `Accept` header, a line each.
+///
+/// # Panics
+/// If an error grows with the request.
 pub fn request_line(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let mut lines = text.split('\n');

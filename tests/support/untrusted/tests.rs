@@ -85,7 +85,7 @@ proptest! {
 
     #[test]
     fn a_body_is_read_or_refused(
-        input in near(&[seed!("body/insert"), seed!("body/read"), seed!("body/single"), seed!("body/poll")]),
+        input in near(&[seed!("body/insert"), seed!("body/read"), seed!("body/single"), seed!("body/poll"), seed!("body/conditional"), seed!("body/transact"), seed!("body/pipeline"), seed!("body/watch")]),
     ) {
         body(&input);
     }
@@ -108,6 +108,35 @@ proptest! {
     #[test]
     fn rows_are_read_or_refused(input in anything()) {
         control_rows(&input);
+    }
+}
+
+/// Random changes of a short seed do not reach these lengths.
+#[test]
+fn the_longest_keys_and_lists_get_no_answer_beyond_their_reservation() {
+    let list =
+        |element: &dyn Fn(usize) -> String| (0..40).map(element).collect::<Vec<_>>().join(",");
+
+    for letter in ["k", r"\b", r"\u0001"] {
+        let key = letter.repeat(1000);
+        let operations = list(&|at| format!(r#"{{"sk":"{at}","if":"exists"}}"#));
+        let items =
+            list(&|at| format!(r#"{{"pk":"{key}","sk":"{key}{at}","v":"","if":"exists"}}"#));
+        let queries =
+            list(&|_| format!(r#"{{"partitionKey":"{key}","prefix":"{key}","start":"{key}"}}"#));
+        let unknown = key.repeat(20);
+
+        for input in [
+            format!(r#"{{"ops":[{operations}]}}"#),
+            format!(r#"{{"entries":[{{"pk":"{key}","transact":{{"ops":[{operations}]}}}}]}}"#),
+            format!("[{items}]"),
+            format!("[{queries}]"),
+            format!(r#"{{"{unknown}":1}}"#),
+            format!(r#"[{{"{unknown}":1}}]"#),
+        ] {
+            body(input.as_bytes());
+        }
+        request_line(format!("/app\n{unknown}=1\n{unknown}").as_bytes());
     }
 }
 

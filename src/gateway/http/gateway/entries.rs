@@ -7,7 +7,7 @@
 //! suspend its calls midway, and those would hold up layout changes and backups. A client that
 //! hangs up ends the tasks, as it ends a lone call.
 
-use super::{Gateway, Routed, Trail, bytes_when_parsed, slow_down};
+use super::{BodyLength, Gateway, Routed, Trail, slow_down};
 use crate::budget::Share;
 use crate::call::{Access, Call};
 use crate::edge::{self, Purpose};
@@ -15,7 +15,7 @@ use crate::http::error::ApiError;
 use crate::http::grant::{Grant, Requester};
 use crate::http::k2v::pipeline::{PipelineEntry, alone_line, answer_line};
 use crate::http::k2v::{self, Admitted, Outcome, unbuffered_ok};
-use crate::http::limits::{PIPELINE_ENTRIES_MAX, PIPELINE_ENTRY_BYTES, PIPELINE_ENTRY_FRAME_BYTES};
+use crate::http::limits::{PIPELINE_ENTRIES_MAX, PIPELINE_ENTRY_FRAME_BYTES};
 use crate::http::sigv4::RequestHead;
 use crate::http::throttle;
 use crate::rate::{RateExceeded, Usage};
@@ -35,8 +35,25 @@ use troupe_base::request_context::{RequestContext, RequestOrigin};
 
 const JSON_LINES: &str = "application/x-ndjson";
 
+/// The answer to an entry.
+#[derive(Default)]
+struct Line {
+    bytes: Vec<u8>,
+    /// For what it holds beyond the entry's reservation.
+    overdraft: Option<Share>,
+}
+
+impl Line {
+    fn alone(index: usize) -> Line {
+        Line {
+            bytes: alone_line(index),
+            overdraft: None,
+        }
+    }
+}
+
 impl Gateway {
-    /// Charges the rates for the bytes that belong to no entry: padding, or all of a refused body.
+    /// Charges the rates for the bytes that belong to no entry, such as padding.
     pub(super) fn charge_excess(
         &self,
         body: &[u8],
@@ -60,7 +77,11 @@ impl Gateway {
         entries: Vec<PipelineEntry>,
         grant: &Grant,
     ) -> HttpResponse {
-        let Some(shares) = self.reserve(&entries, grant) else {
+        let Some(mut shares) = self.reserve(&entries, grant) else {
+            let bytes = entries.iter().map(|entry| entry.body.len() as u64).sum();
+            let usage = Usage::Refused { requests: 1, bytes };
+            self.rates.charge(&grant.allowance(), usage);
+
             let lines: Vec<u8> = (0..entries.len()).flat_map(alone_line).collect();
             return unbuffered_ok(JSON_LINES).body(lines);
         };
@@ -74,16 +95,17 @@ impl Gateway {
 
             // Together, the entries are a long call: they share the worker's time with other
             // accounts.
-            let line = Rc::clone(self).serve_entry(index, entry, grant.requester().clone());
+            let line = Rc::clone(self).serve_entry(index, entry, grant.clone());
             tasks.spawn_local(context.scope(time_sliced(Box::pin(line))));
         }
 
-        let lines = stream::poll_fn(move |context| {
-            let _held_until_sent = &shares;
-            tasks.poll_join_next(context)
-        });
-        let mut chunks = lines
-            .map(|line| line.ok().flatten().unwrap_or_default())
+        // The stream holds all shares until it is sent.
+        let mut chunks = stream::poll_fn(move |context| tasks.poll_join_next(context))
+            .map(move |done| {
+                let Line { bytes, overdraft } = done.ok().flatten().unwrap_or_default();
+                shares.extend(overdraft);
+                bytes
+            })
             .ready_chunks(PIPELINE_ENTRIES_MAX)
             .map(|lines| Ok::<_, Infallible>(Bytes::from(lines.concat())))
             .peekable();
@@ -95,15 +117,15 @@ impl Gateway {
 
     /// Charges the account for what the entries hold. Alone, they would be bounded by its share of
     /// the connections. `None` if there is no room, which need not stop a lone call.
-    fn reserve(&self, entries: &[PipelineEntry], grant: &Grant) -> Option<(Share, Option<Share>)> {
+    fn reserve(&self, entries: &[PipelineEntry], grant: &Grant) -> Option<Vec<Share>> {
         if entries.iter().all(|entry| entry.call == Call::ReadItem) {
             grant.claim(Purpose::Read).ok()?;
         }
 
-        let bytes = entries.iter().map(bytes_held).sum();
+        let bytes = entries.iter().map(PipelineEntry::bytes_to_reserve).sum();
         let memory = self.service.requests.take(grant.payer(), bytes).ok()?;
         let slots = grant.weigh(Purpose::Call, entries.len() - 1).ok()?;
-        Some((memory, slots))
+        Some([memory].into_iter().chain(slots).collect())
     }
 
     /// The entry's line. `None` where a lone call's response would break off.
@@ -111,8 +133,8 @@ impl Gateway {
         self: Rc<Self>,
         index: usize,
         entry: PipelineEntry,
-        requester: Requester,
-    ) -> Option<Vec<u8>> {
+        pipeline: Grant,
+    ) -> Option<Line> {
         let started = monotonic_now();
         let pause_guard = PauseGuard::begin();
         let _in_flight = self.log.metrics.begin();
@@ -125,15 +147,23 @@ impl Gateway {
         let mut trail = Trail::default();
 
         let begun = self
-            .begin_entry(&head, &entry.body, requester, &mut trail)
+            .begin_entry(&head, &entry.body, pipeline.requester().clone(), &mut trail)
             .await;
+        if trail.grant.is_none() && matches!(begun, Err(ApiError::SlowDown(_))) {
+            // Alone, the call would have been refused before its body was read.
+            let bytes = trail.body_bytes;
+            let usage = Usage::Refused { requests: 0, bytes };
+            self.rates.charge(&pipeline.allowance(), usage);
+        }
         slow_down(&begun).await;
         let response = match self.finish(begun, &trail, pause_guard).await {
             Ok(response) => response,
             // An entry gets no share of the budget for responses.
-            Err(ApiError::AnswersBusy) => return Some(alone_line(index)),
+            Err(ApiError::AnswersBusy) => return Some(Line::alone(index)),
             Err(error) => self.refuse(&head, trail.requester.as_ref(), &error),
         };
+
+        let overdraft = self.overdraft(&trail, &response, entry.bytes_to_reserve());
 
         // Beyond its rate, a lone response trickles, which keeps its client waiting. A line can
         // only be late, and that is reserved for the outcome of a write.
@@ -141,7 +171,7 @@ impl Gateway {
         let body = body.try_into_bytes();
         let is_read = trail.grant.as_ref().map(Grant::access) == Some(Access::Read);
         if body.is_err() && is_read {
-            return Some(alone_line(index));
+            return Some(Line::alone(index));
         }
 
         let asked = trail.info(entry.method);
@@ -151,7 +181,10 @@ impl Gateway {
             Ok(body) => body,
             Err(throttled) => Box::pin(to_bytes(throttled)).await.ok()?,
         };
-        Some(answer_line(index, &response, &body))
+        Some(Line {
+            bytes: answer_line(index, &response, &body),
+            overdraft,
+        })
     }
 
     /// [`Gateway::begin`] for a call whose signature and body are verified. It takes its own
@@ -170,9 +203,9 @@ impl Gateway {
 
         self.service.control.until_awake().await;
         let control = self.serving_snapshot()?;
-        let length = Some(trail.body_bytes);
+        let length = BodyLength::Read(trail.body_bytes);
         let (routed, grant) = self.authorise(routed, length, requester, &control)?;
-        throttle::admit(&self.rates, &grant, routed.call, length)?;
+        throttle::admit(&self.rates, &grant, routed.call, length.bytes())?;
         trail.grant = Some(grant.clone());
 
         let admitted = Admitted {
@@ -182,9 +215,4 @@ impl Gateway {
         let begun = k2v::serve(&self.service, &admitted).await;
         trail.revise(begun?)
     }
-}
-
-/// An upper bound of the memory for an entry and its line.
-fn bytes_held(entry: &PipelineEntry) -> usize {
-    PIPELINE_ENTRY_BYTES + entry.url_bytes() + bytes_when_parsed(entry.call, &entry.body)
 }

@@ -23,20 +23,20 @@ use super::body::{Body, UnreadBody, announced_length, process};
 use super::error::ApiError;
 use super::grant::{Grant, Requester, live_key};
 use super::k2v::rules::check_serving;
-use super::k2v::{self, Admitted, Outcome, Service, parse_pipeline};
+use super::k2v::{self, Admitted, Outcome, Service, bytes_to_reserve, parse_pipeline};
 use super::limits::{
-    BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ECHO_BYTES_MAX, ELEMENT_BYTES, PIPELINE_BODY_BYTES_MAX,
-    THROTTLE_PAUSE_MIN, UNUSED_BODY_BYTES_MAX, WATCH_BODY_BYTES_MAX,
+    ECHO_BYTES_MAX, PIPELINE_BODY_BYTES_MAX, THROTTLE_PAUSE_MIN, UNUSED_BODY_BYTES_MAX,
+    WATCH_BODY_BYTES_MAX,
 };
 use super::query::Query;
 use super::request_log::{RequestInfo, RequestLog};
-use super::response_budget::hold;
+use super::response_budget::{hold, uncounted_bytes};
 use super::route::{Target, route};
 use super::sigv4::{
     self, Authenticated, Authentication, BodyHash, PayloadCheck, RequestHead, SigV4Error, Unproven,
     VerifierConfig, authenticate, claimed_date_s, diagnose,
 };
-use super::throttle::{self, MeteredBody};
+use super::throttle::{self, MeteredBody, UnpaidPipeline};
 use super::{cors, item_limits, preconditions, words};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, Payer, Share};
@@ -53,7 +53,6 @@ use actix_web::http::header::{
 };
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use bytes::Bytes;
-use memchr::memchr_iter;
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -62,7 +61,7 @@ use troupe_base::account::processor::time_sliced;
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
-use troupe_base::limits::{CLOCK_OFF_MS, CONDITIONAL_ITEMS_MAX, SORT_KEY_BYTES_MAX};
+use troupe_base::limits::CLOCK_OFF_MS;
 use troupe_base::process::{PauseGuard, cluster_now, cluster_time};
 use troupe_base::request_context::set_current_account;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
@@ -187,10 +186,12 @@ impl Gateway {
             response.headers_mut().insert(ECHO_HEADER, echo);
         }
 
+        let reserved = trail.share.as_ref().map_or(0, Share::amount);
+        let overdraft = self.overdraft(&trail, &response, reserved);
         if request.method() != Method::HEAD {
             response = self.throttle(&trail, response);
         }
-        if let Some(share) = trail.share.take() {
+        for share in trail.share.take().into_iter().chain(overdraft) {
             response = hold(response, share);
         }
 
@@ -249,12 +250,15 @@ impl Gateway {
         }
 
         let is_body_signed = signed.payload != PayloadCheck::Unsigned || early_body.is_some();
-        let length = early_body
-            .as_ref()
-            .map(|body| body.bytes.len() as u64)
-            .or(body.announced());
+        let length = match &early_body {
+            Some(body) => BodyLength::Read(body.bytes.len() as u64),
+            None => BodyLength::Announced(body.announced()),
+        };
         let (routed, mut grant) = self.authorise(routed, length, requester, &control)?;
-        throttle::admit(&self.rates, &grant, routed.call, length)?;
+        let call = routed.call;
+        throttle::admit(&self.rates, &grant, call, length.bytes())?;
+        let mut unpaid = (call == Call::Pipeline)
+            .then(|| Box::new(UnpaidPipeline::new(&self.rates, &grant, length.bytes())));
         grant.claim(routed.purpose())?;
 
         let (body, mut share) = match early_body {
@@ -267,7 +271,10 @@ impl Gateway {
             None if body.is_absent() => signed.payload.check(b"").map(|()| (Bytes::new(), None))?,
             None => {
                 drop(control);
-                let Body { bytes, share } = self.read_metered(body, routed.call, &grant).await?;
+                let Body { bytes, share } = self.read_metered(body, call, &grant).await?;
+                if let Some(unpaid) = &mut unpaid {
+                    unpaid.body_bytes = bytes.len() as u64;
+                }
                 if let payload @ PayloadCheck::Sha256(_) = signed.payload {
                     process(&bytes, move |body| Ok(payload.check(body)?)).await?;
                 }
@@ -279,16 +286,25 @@ impl Gateway {
             }
         };
 
-        let call = routed.call;
-        if call == Call::Pipeline {
-            let entries = match is_body_signed {
-                true => parse_pipeline(&body, &routed.target.bucket),
-                false => Err(ApiError::UnsignedPipeline),
-            };
-            self.charge_excess(&body, entries.as_deref().unwrap_or_default(), &grant)?;
-            let entries = entries
-                .map_err(|error| throttle::refused(&self.rates, requester, &control, error))?;
+        // The memory for the parsed body and its answer is reserved before the call parses it.
+        let partition_key = routed.target.partition_key.as_deref().unwrap_or_default();
+        let bytes = body.len() + bytes_to_reserve(call, partition_key, &body);
+        if bytes > UNCOUNTED_BYTES_MAX
+            && let Some(share) = &mut share
+        {
+            share
+                .grow_to(bytes)
+                .map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
+        }
+
+        if let Some(unpaid) = unpaid {
             drop(control);
+            if !is_body_signed {
+                return Err(ApiError::UnsignedPipeline);
+            }
+            let entries = parse_pipeline(&body, &routed.target.bucket)?;
+            self.charge_excess(&body, &entries, &grant)?;
+            unpaid.leave_to_entries();
             trail.share = share;
             return Ok(Outcome::Now(
                 Box::pin(self.serve_entries(entries, &grant)).await,
@@ -299,16 +315,6 @@ impl Gateway {
         trail.is_poll = call.is_poll();
         trail.grant = Some(grant.clone());
         trail.body_bytes = body.len() as u64;
-
-        // The memory for the parsed body is reserved before the call parses it.
-        let bytes = body.len() + bytes_when_parsed(call, &body);
-        if bytes > UNCOUNTED_BYTES_MAX
-            && let Some(share) = &mut share
-        {
-            share
-                .grow_to(bytes)
-                .map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
-        }
 
         let admitted = Admitted {
             is_body_open: signed.url_expires_s.is_some() && !is_body_signed,
@@ -379,12 +385,26 @@ impl Gateway {
         }
     }
 
-    /// Charges the response of an admitted call to its rates, which may slow it down.
+    /// Counts what a response holds beyond the `reserved` bytes of its request. No reservation can
+    /// foresee the length of causality tokens, which grow with the writers of an item.
+    fn overdraft(&self, trail: &Trail, response: &HttpResponse, reserved: usize) -> Option<Share> {
+        let excess = uncounted_bytes(response).saturating_sub(reserved);
+        (excess > 0).then(|| {
+            let payer = trail.requester.as_ref();
+            let payer = payer.map_or(Payer::STRANGER, Requester::payer);
+            self.service.requests.overdraw(payer, excess)
+        })
+    }
+
+    /// Charges a response to its rates, which may slow down that of an admitted call.
     fn throttle(&self, trail: &Trail, response: HttpResponse) -> HttpResponse {
+        let control = &self.service.control;
         let Some(grant) = &trail.grant else {
+            if let Some(requester) = &trail.requester {
+                throttle::send_refusal(&self.rates, requester, control, &response);
+            }
             return response;
         };
-        let control = &self.service.control;
         throttle::send(&self.rates, grant, control, trail.body_bytes, response)
     }
 
@@ -422,20 +442,25 @@ impl Gateway {
     }
 
     /// Checks the route, the permission and the body's length of a verified request. A refusal
-    /// counts towards its rate.
+    /// counts towards its rates, with the body if that was read.
     fn authorise<'a>(
         &self,
         routed: Result<Routed<'a>, ApiError>,
-        length: Option<u64>,
+        length: BodyLength,
         requester: &Requester,
         control: &ControlSnapshot,
     ) -> Result<(Routed<'a>, Grant), ApiError> {
         let authorised = routed.and_then(|routed| {
             let grant = routed.grant(control, requester)?;
-            check_length(length, self.granted_body_cap(routed.call, &grant))?;
+            check_length(length.bytes(), self.granted_body_cap(routed.call, &grant))?;
             Ok((routed, grant))
         });
-        authorised.map_err(|error| throttle::refused(&self.rates, requester, control, error))
+        let read_bytes = match length {
+            BodyLength::Announced(_) => 0,
+            BodyLength::Read(bytes) => bytes,
+        };
+        authorised
+            .map_err(|error| throttle::refused(&self.rates, requester, control, read_bytes, error))
     }
 
     /// Decides an `Expect: 100-continue`: whether the client should send its body.
@@ -477,7 +502,8 @@ impl Gateway {
         match self.authenticate(&head, &control)? {
             Authentication::Proven(signed) => {
                 let requester = signer.insert(identify(&signed, &control)?);
-                let (routed, grant) = self.authorise(routed, length, requester, &control)?;
+                let announced = BodyLength::Announced(length);
+                let (routed, grant) = self.authorise(routed, announced, requester, &control)?;
                 Ok(self.rates.check(
                     &grant.allowance(),
                     throttle::usage(&grant, routed.call, length),
@@ -552,11 +578,6 @@ impl Gateway {
         grant: &Grant,
     ) -> Result<Body, ApiError> {
         let (bytes_max, too_large) = self.granted_body_cap(call, grant);
-        if call == Call::Pipeline {
-            // Its entries pay for their own bytes.
-            return body.read(bytes_max, grant.payer(), too_large).await;
-        }
-
         let mut metered = MeteredBody {
             body,
             rates: &self.rates,
@@ -566,6 +587,11 @@ impl Gateway {
             .body
             .read(bytes_max, grant.payer(), too_large)
             .await?;
+
+        if call == Call::Pipeline {
+            // Its entries pay for a body that is whole.
+            metered.body.take_unannounced();
+        }
         metered.charge()?;
         Ok(body)
     }
@@ -689,24 +715,21 @@ fn head_of(request: &Request) -> RequestHead<'_, HeaderMap> {
     }
 }
 
-/// An upper bound of the memory for a parsed body, not counting the body itself.
-fn bytes_when_parsed(call: Call, body: &[u8]) -> usize {
-    // Every element has a brace. One element beyond the limit is parsed, too.
-    let elements = |max: usize| memchr_iter(b'{', body).count().min(max + 1);
-    match call {
-        Call::InsertBatch => body.len() + elements(BATCH_ITEMS_MAX) * ELEMENT_BYTES,
-        // Each operation also has a result, which repeats its key.
-        Call::Transact => 2 * (body.len() + elements(CONDITIONAL_ITEMS_MAX) * ELEMENT_BYTES),
-        Call::ReadBatch | Call::DeleteBatch => {
-            let queries = elements(BATCH_QUERIES_MAX);
-            // The texts are kept for the echo, and become two bounds of at most a key's length.
-            let bounds = (2 * body.len()).min(queries * 2 * SORT_KEY_BYTES_MAX);
-            body.len() + bounds + queries * ELEMENT_BYTES
+/// What is known of a body when its request is authorised.
+#[derive(Clone, Copy)]
+enum BodyLength {
+    /// It is not read yet. `None` if it is chunked.
+    Announced(Option<u64>),
+    /// It was read in order to verify a signature.
+    Read(u64),
+}
+
+impl BodyLength {
+    fn bytes(self) -> Option<u64> {
+        match self {
+            BodyLength::Announced(bytes) => bytes,
+            BodyLength::Read(bytes) => Some(bytes),
         }
-        Call::InsertItem | Call::PollRange | Call::Take | Call::Revoke | Call::Watch => body.len(),
-        Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => 0,
-        // Its entries are counted one by one.
-        Call::Pipeline => 0,
     }
 }
 

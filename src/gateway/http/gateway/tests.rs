@@ -1,7 +1,8 @@
-//! Pipelines on nodes in memory, under a virtual clock.
+//! Requests and pipelines on nodes in memory, under a virtual clock.
 
 use super::Gateway;
 use crate::budget::Budget;
+use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::call::Access;
 use crate::http::grant::Grant;
 use crate::http::k2v::parse_pipeline;
@@ -10,19 +11,26 @@ use crate::http::limits::{PIPELINE_BODY_BYTES_MAX, PIPELINE_ENTRY_BYTES};
 use crate::http::request_log::RequestLog;
 use crate::http::sigv4::VerifierConfig;
 use crate::rate::RateLimiter;
+use actix_web::HttpResponse;
 use actix_web::body::BoxBody;
+use actix_web::test::TestRequest;
+use aws_credential_types::Credentials;
+use aws_sigv4::http_request::{
+    PayloadChecksumKind, SignableBody, SignableRequest, SigningSettings, sign,
+};
+use aws_sigv4::sign::v4::SigningParams;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep};
-use troupe_base::ids::NodeId;
+use troupe_base::ids::{NodeId, WriterId};
 use troupe_base::job::Stop;
+use troupe_causality::Context;
 
-/// The answer to a pipeline that was admitted with `grant`.
-async fn serve(scene: &Scene, grant: &Grant, entries: &[Value]) -> BoxBody {
-    let gateway = Rc::new(Gateway {
+fn gateway_of(scene: &Scene) -> Rc<Gateway> {
+    Rc::new(Gateway {
         service: scene.service.clone(),
         leaving: Stop::default(),
         rates: Arc::new(RateLimiter::new()),
@@ -38,10 +46,39 @@ async fn serve(scene: &Scene, grant: &Grant, entries: &[Value]) -> BoxBody {
         },
         body_bytes_max: PIPELINE_BODY_BYTES_MAX,
         item_limits: Bytes::new(),
-    });
+    })
+}
+
+/// The answer to a pipeline that was admitted with `grant`.
+async fn serve(scene: &Scene, grant: &Grant, entries: &[Value]) -> BoxBody {
+    let gateway = gateway_of(scene);
     let body = json!({ "entries": entries }).to_string();
     let entries = parse_pipeline(&body.into(), "app").unwrap();
     gateway.serve_entries(entries, grant).await.into_body()
+}
+
+/// The answer to a signed POST.
+async fn post(scene: &Scene, uri: &str, body: &str) -> HttpResponse {
+    let mut settings = SigningSettings::default();
+    settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
+    let identity = Credentials::new(CALLER.as_str(), "5e".repeat(32), None, None, "test").into();
+    let params = SigningParams::builder()
+        .identity(&identity)
+        .region("garage")
+        .name("k2v")
+        .time(SystemTime::now())
+        .settings(settings);
+    let url = format!("http://node{uri}");
+    let payload = SignableBody::Bytes(body.as_bytes());
+    let signable = SignableRequest::new("POST", url, std::iter::empty(), payload).unwrap();
+    let signed = sign(signable, &params.build().unwrap().into()).unwrap();
+
+    let mut request = TestRequest::post().uri(uri).insert_header(("host", "node"));
+    for header in signed.output().headers() {
+        request = request.insert_header(header);
+    }
+    let mut request = request.set_payload(body.to_owned()).to_srv_request();
+    gateway_of(scene).serve(&mut request).await
 }
 
 /// The index and the status of each line in the next chunk.
@@ -133,4 +170,81 @@ async fn unread_pipelines_use_up_only_the_share_of_their_own_key() {
 
     let mut other = serve(&scene, &scene.grant(OWNER, Access::Write), &[read("0")]).await;
     assert_eq!(next_lines(&mut other).await, json!([[0, 200]]));
+}
+
+/// Checks that the budgets count the first chunk of an answer once it is made, and nothing when the
+/// answer is gone.
+async fn check_is_counted(scene: &Scene, uri: &str, body: &str, expected: &str) {
+    let counted = || scene.service.requests.taken() + scene.service.answers.taken();
+    let mut answer = post(scene, uri, body).await.into_body();
+    let (_, chunk) = next_chunk(&mut answer).await;
+
+    assert!(chunk.contains(expected), "{uri:.40}: {chunk:.300}");
+    assert!(chunk.len() > UNCOUNTED_BYTES_MAX, "{uri:.40}: {chunk}");
+    let bytes = chunk.len() as u64;
+    assert!(counted() >= bytes, "{uri:.40}: {} of {bytes}", counted());
+    drop(answer);
+    assert_eq!(counted(), 0, "{uri:.40}");
+}
+
+fn list_of(count: usize, element: impl Fn(String) -> Value) -> Value {
+    (0..count).map(|at| element(at.to_string())).collect()
+}
+
+#[actix_rt::test]
+async fn every_answer_that_grows_with_its_request_is_counted_until_it_is_sent() {
+    let scene = Scene::with_items(0).await;
+    let pk = "\u{1}".repeat(100);
+    let lone = format!("/app/{}?transact", "%01".repeat(100));
+    let ops = |condition| json!({ "ops": list_of(200, |sk| json!({ "sk": sk, "if": condition })) });
+    let entry = |condition| json!({ "entries": [{ "pk": pk, "transact": ops(condition) }] });
+    let batch = |condition| {
+        list_of(
+            100,
+            |sk| json!({ "pk": pk, "sk": sk, "v": "", "if": condition }),
+        )
+    };
+    let plain = list_of(300, |sk| json!({ "pk": "p", "sk": sk, "v": "" }));
+    let queries = list_of(100, |_| json!({ "partitionKey": pk }));
+
+    for (uri, body, expected) in [
+        (&*lone, ops("exists"), "failed"),
+        (&*lone, ops("absent"), "results"),
+        ("/app?pipeline", entry("exists"), "failed"),
+        ("/app?pipeline", entry("absent"), "results"),
+        ("/app", batch("exists"), "failed"),
+        ("/app?tokens", plain, "etag"),
+        ("/app?search", queries.clone(), "items"),
+        ("/app?delete", queries, "deletedItems"),
+    ] {
+        check_is_counted(&scene, uri, &body.to_string(), expected).await;
+    }
+}
+
+#[actix_rt::test]
+async fn tokens_that_outgrow_the_reservation_of_their_request_are_counted_too() {
+    let scene = Scene::with_items(0).await;
+    let writers = (1..=200).map(|writer| (WriterId(writer), 1)).collect();
+    let seen = Context::from_ascending(writers).unwrap();
+    scene.fill_after(&seen, "p", 20, 0).await;
+
+    for (condition, expected) in [("absent", "failed"), ("exists", "results")] {
+        let ops = json!({ "ops": list_of(20, |sk| json!({ "sk": sk, "if": condition })) });
+        check_is_counted(&scene, "/app/p?transact", &ops.to_string(), expected).await;
+
+        let entries = json!({ "entries": [{ "pk": "p", "transact": ops }] });
+        check_is_counted(&scene, "/app?pipeline", &entries.to_string(), expected).await;
+    }
+}
+
+#[actix_rt::test]
+async fn a_transaction_does_not_run_without_room_for_its_refusal() {
+    let mut scene = Scene::with_items(0).await;
+    scene.service.requests = Budget::new(1 << 20, 0);
+    let ops = json!({ "ops": list_of(100, |sk| json!({ "sk": sk, "if": "exists" })) });
+
+    for (letter, status) in [("k", 412), ("%01", 503)] {
+        let uri = format!("/app/{}?transact", letter.repeat(1000));
+        assert_eq!(post(&scene, &uri, &ops.to_string()).await.status(), status);
+    }
 }

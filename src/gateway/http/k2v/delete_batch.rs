@@ -132,15 +132,23 @@ async fn delete_batch(
         return Err(ApiError::BatchCutOff);
     }
 
+    if !shows_counts {
+        counts.fill(0);
+    }
+    Ok(delete_batch_answer(queries, &counts))
+}
+
+/// The answer: each query with the number of items that it has deleted.
+pub fn delete_batch_answer(queries: &[DeleteQuery], counts: &[u64]) -> Vec<u8> {
     let mut out = Vec::new();
     push_list(
         &mut out,
         queries.iter().zip(counts),
         |out, (query, deleted)| {
-            push_answer(out, query, if shows_counts { deleted } else { 0 });
+            push_answer(out, query, *deleted);
         },
     );
-    Ok(out)
+    out
 }
 
 /// A DeleteBatch that is being served.

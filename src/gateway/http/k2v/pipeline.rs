@@ -12,10 +12,12 @@
 //! a bad one fails no other entry.
 
 use super::request::{List, parse};
+use super::reservation::bytes_to_reserve;
 use crate::call::Call;
 use crate::http::error::ApiError;
 use crate::http::json::{push_number, push_string};
-use crate::http::limits::PIPELINE_ENTRIES_MAX;
+use crate::http::limits::{PIPELINE_ENTRIES_MAX, PIPELINE_ENTRY_BYTES};
+use crate::http::route::Target;
 use crate::http::sigv4::ESCAPED_IN_QUERY;
 use actix_web::HttpResponse;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
@@ -37,13 +39,23 @@ pub struct PipelineEntry {
     pub raw_path: String,
     pub raw_query: String,
     /// Byte for byte as it was sent, because the fingerprint of a request id covers it.
-    pub(crate) body: Bytes,
+    pub body: Bytes,
     pub(crate) traceparent: Option<String>,
 }
 
 impl PipelineEntry {
     pub(crate) fn url_bytes(&self) -> usize {
         self.raw_path.len() + self.raw_query.len()
+    }
+
+    /// The memory for the entry and its line, besides the pipeline's body.
+    pub fn bytes_to_reserve(&self) -> usize {
+        // An entry whose path cannot be read gets a short error.
+        let target = Target::parse(&self.raw_path).ok();
+        let partition_key = target.and_then(|target| target.partition_key);
+        let of_call = bytes_to_reserve(self.call, &partition_key.unwrap_or_default(), &self.body);
+        let of_trace = self.traceparent.as_ref().map_or(0, String::len);
+        PIPELINE_ENTRY_BYTES + self.url_bytes() + of_trace + of_call
     }
 }
 
@@ -182,7 +194,7 @@ impl Visitor<'_> for EncodedKeyVisitor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::{Query, Target, route};
+    use crate::http::{Query, route};
     use proptest::prelude::*;
     use serde_json::json;
 

@@ -148,11 +148,23 @@ impl Scene {
 
     /// Writes `items` values of `bytes` each into a partition, under the sort keys 0, 1, and so on.
     async fn fill(&self, partition: &str, items: usize, bytes: usize) {
+        self.fill_after(&Context::empty(), partition, items, bytes)
+            .await;
+    }
+
+    /// [`Scene::fill`] by a client that has `seen` earlier writes.
+    pub(crate) async fn fill_after(
+        &self,
+        seen: &Context,
+        partition: &str,
+        items: usize,
+        bytes: usize,
+    ) {
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new(partition).unwrap());
         let write = |at: usize| ItemWrite {
             partition: partition.clone(),
             sort_key: SortKey::new(&at.to_string()).unwrap(),
-            context: Context::empty(),
+            context: seen.clone(),
             value: troupe_causality::Value::Bytes(vec![0; bytes].into()),
         };
         let part = BatchPart {

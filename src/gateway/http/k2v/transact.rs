@@ -68,7 +68,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         let outcome = transactor.run(&mut transaction).await;
         let (results, share) =
             outcome.map_err(|error| with_failed_items(error, &transaction.partition, &tokens))?;
-        let body = answer(&transaction, &results, shows_items, &tokens);
+        let body = transact_answer(&transaction, &results, shows_items, &tokens);
         Ok(attach_share_if_any(json_ok(body), share))
     };
     Ok(Outcome::Revised {
@@ -336,7 +336,7 @@ fn reveals_item(operation: &ItemOperation) -> bool {
 
 /// `{"results":[{"sk":…,"ct":…,"etag":…,"existed":…},…]}`. Unless it `shows_items`, a result has
 /// only its key.
-fn answer(
+pub fn transact_answer(
     transaction: &Transaction,
     results: &[OperationResult],
     shows_items: bool,

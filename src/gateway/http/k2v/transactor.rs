@@ -145,11 +145,7 @@ pub fn set_if(sort_key: SortKey, condition: Condition, value: Value<'static>) ->
 
 /// Gives a 412 its list: `[{"pk":…,"sk":…,"reason":…,"ct":…,"etag":…},…]`. Other errors stay as
 /// they are.
-pub(super) fn with_failed_items(
-    error: ApiError,
-    partition: &Partition,
-    tokens: &TokenKey,
-) -> ApiError {
+pub fn with_failed_items(error: ApiError, partition: &Partition, tokens: &TokenKey) -> ApiError {
     let ApiError::Write(WriteError::ConditionFailed(items)) = error else {
         return error;
     };

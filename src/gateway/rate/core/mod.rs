@@ -32,6 +32,8 @@ pub(crate) enum Usage {
     Body(u64),
     /// A part of a response. It leaves `headroom` bytes of the burst to the account's requests.
     Chunk { bytes: u64, headroom: u64 },
+    /// What a refused call has used without having been admitted. It is spent, so it never waits.
+    Refused { requests: u64, bytes: u64 },
 }
 
 /// What an admitted usage is charged.
@@ -89,7 +91,9 @@ impl Allowance {
     pub(super) fn restricts(&self, usage: Usage) -> bool {
         let has = |measure| self.rates(measure).next().is_some();
         match usage {
-            Usage::Request(_) => has(Measure::Requests) || has(Measure::Bytes),
+            Usage::Request(_) | Usage::Refused { .. } => {
+                has(Measure::Requests) || has(Measure::Bytes)
+            }
             Usage::Queries(requests) => requests > 0 && has(Measure::Requests),
             Usage::Admitted(bytes) | Usage::Body(bytes) | Usage::Chunk { bytes, .. } => {
                 bytes > 0 && has(Measure::Bytes)
@@ -198,6 +202,16 @@ impl RateCore {
                 return exceeded
                     .filter(|exceeded| exceeded.wait > 2 * BURST)
                     .map_or(Ok(costs), Err);
+            }
+            Usage::Refused { requests, bytes } => {
+                // A pipeline passes a debt as a small request does, whatever its length. Unless it
+                // uses up the reserve, the next one passes too.
+                let is_in_debt = wait(Measure::Bytes, 0, Some(0)).is_some();
+                return Ok([
+                    (Measure::Requests, requests),
+                    (Measure::Bytes, bytes),
+                    (Measure::Reserve, if is_in_debt { bytes } else { 0 }),
+                ]);
             }
             Usage::Admitted(bytes) => (None, bytes, None),
             Usage::Body(bytes) => (None, bytes, Some(0)),
