@@ -386,7 +386,7 @@ impl Gateway {
     }
 
     /// Counts what a response holds beyond the `reserved` bytes of its request. No reservation can
-    /// foresee the length of causality tokens, which grow with the writers of an item.
+    /// foresee stored data, such as causality tokens, which grow with the writers of an item.
     fn overdraft(&self, trail: &Trail, response: &HttpResponse, reserved: usize) -> Option<Share> {
         let excess = uncounted_bytes(response).saturating_sub(reserved);
         (excess > 0).then(|| {

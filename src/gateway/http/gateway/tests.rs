@@ -25,9 +25,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep};
-use troupe_base::ids::{NodeId, WriterId};
+use troupe_base::ids::NodeId;
 use troupe_base::job::Stop;
-use troupe_causality::Context;
 
 fn gateway_of(scene: &Scene) -> Rc<Gateway> {
     Rc::new(Gateway {
@@ -180,7 +179,7 @@ async fn check_is_counted(scene: &Scene, uri: &str, body: &str, expected: &str) 
     let (_, chunk) = next_chunk(&mut answer).await;
 
     assert!(chunk.contains(expected), "{uri:.40}: {chunk:.300}");
-    assert!(chunk.len() > UNCOUNTED_BYTES_MAX, "{uri:.40}: {chunk}");
+    assert!(chunk.len() > UNCOUNTED_BYTES_MAX, "{uri:.40}: {chunk:.300}");
     let bytes = chunk.len() as u64;
     assert!(counted() >= bytes, "{uri:.40}: {} of {bytes}", counted());
     drop(answer);
@@ -196,7 +195,7 @@ async fn every_answer_that_grows_with_its_request_is_counted_until_it_is_sent() 
     let scene = Scene::with_items(0).await;
     let pk = "\u{1}".repeat(100);
     let lone = format!("/app/{}?transact", "%01".repeat(100));
-    let ops = |condition| json!({ "ops": list_of(200, |sk| json!({ "sk": sk, "if": condition })) });
+    let ops = |condition| json!({ "ops": list_of(300, |sk| json!({ "sk": sk, "if": condition })) });
     let entry = |condition| json!({ "entries": [{ "pk": pk, "transact": ops(condition) }] });
     let batch = |condition| {
         list_of(
@@ -222,19 +221,14 @@ async fn every_answer_that_grows_with_its_request_is_counted_until_it_is_sent() 
 }
 
 #[actix_rt::test]
-async fn tokens_that_outgrow_the_reservation_of_their_request_are_counted_too() {
+async fn an_answer_that_outgrows_the_reservation_of_its_request_is_counted_too() {
     let scene = Scene::with_items(0).await;
-    let writers = (1..=200).map(|writer| (WriterId(writer), 1)).collect();
-    let seen = Context::from_ascending(writers).unwrap();
-    scene.fill_after(&seen, "p", 20, 0).await;
+    // The value is too small for a share of its own, but its base64 is not.
+    scene.fill("p", 1, UNCOUNTED_BYTES_MAX - 1000).await;
 
-    for (condition, expected) in [("absent", "failed"), ("exists", "results")] {
-        let ops = json!({ "ops": list_of(20, |sk| json!({ "sk": sk, "if": condition })) });
-        check_is_counted(&scene, "/app/p?transact", &ops.to_string(), expected).await;
-
-        let entries = json!({ "entries": [{ "pk": "p", "transact": ops }] });
-        check_is_counted(&scene, "/app?pipeline", &entries.to_string(), expected).await;
-    }
+    let get = r#"{"ops":[{"sk":"0","get":true}]}"#;
+    check_is_counted(&scene, "/app/p?transact", get, "results").await;
+    check_is_counted(&scene, "/app/p?take", "{}", "items").await;
 }
 
 #[actix_rt::test]

@@ -41,7 +41,9 @@ use troupe_causality::Context;
 use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use troupe_control::{Command, Control, ControlOptions, KeyId};
 use troupe_replication::Replicas;
-use troupe_shard::{BatchPart, ItemWrite, MergeServer, ShardLimits, ShardParts, Shards};
+use troupe_shard::{
+    BatchPart, ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, WriteError,
+};
 use troupe_store::Epoch;
 use troupe_store::committer::CommitterHandle;
 use troupe_store::committer::actor::CommitterActor;
@@ -147,24 +149,12 @@ impl Scene {
     }
 
     /// Writes `items` values of `bytes` each into a partition, under the sort keys 0, 1, and so on.
-    async fn fill(&self, partition: &str, items: usize, bytes: usize) {
-        self.fill_after(&Context::empty(), partition, items, bytes)
-            .await;
-    }
-
-    /// [`Scene::fill`] by a client that has `seen` earlier writes.
-    pub(crate) async fn fill_after(
-        &self,
-        seen: &Context,
-        partition: &str,
-        items: usize,
-        bytes: usize,
-    ) {
+    pub(crate) async fn fill(&self, partition: &str, items: usize, bytes: usize) {
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new(partition).unwrap());
         let write = |at: usize| ItemWrite {
             partition: partition.clone(),
             sort_key: SortKey::new(&at.to_string()).unwrap(),
-            context: seen.clone(),
+            context: Context::empty(),
             value: troupe_causality::Value::Bytes(vec![0; bytes].into()),
         };
         let part = BatchPart {
@@ -436,6 +426,121 @@ async fn a_revocation_ends_a_delete_batch_between_two_pages_with_a_503_that_prom
         assert_eq!(response.status(), 503);
         assert!(!response.headers().contains_key("x-troupe-applied"));
         assert_eq!(scene.items().await, left);
+    }
+}
+
+#[actix_rt::test]
+async fn a_key_that_is_revoked_during_a_write_learns_its_success_but_no_failed_condition() {
+    tokio::time::pause();
+    let scene = Scene::with_items(0).await;
+    let grant = scene.grant(CALLER, Access::Write);
+    let release = |answer| grant.release(&scene.service.control, answer);
+    scene.revoke().await;
+
+    assert!(release(Ok(HttpResponse::NoContent().finish())).is_ok());
+    let failed = WriteError::ConditionFailed(Vec::new());
+    assert_eq!(
+        release(Err(failed.into())).unwrap_err().code(),
+        "AccessDenied"
+    );
+}
+
+#[actix_rt::test]
+async fn a_write_is_not_acknowledged_if_the_deletion_of_its_bucket_began_meanwhile() {
+    tokio::time::pause();
+    let scene = Scene::with_items(0).await;
+    let control = &scene.service.control;
+    let grant = scene.grant(CALLER, Access::Write);
+    let id = grant.bucket();
+    control.change(Command::CloseBucket { id }).await.unwrap();
+
+    let answer = grant.release(control, Ok(HttpResponse::NoContent().finish()));
+    assert!(matches!(answer, Err(ApiError::BucketClosedMeanwhile)));
+}
+
+/// Calls that delete all `items` of the partition `pk`, each with its name.
+fn deletions(pk: &str, items: usize) -> [(&'static str, String, Value); 3] {
+    let single =
+        |at: usize| json!({ "partitionKey": pk, "start": at.to_string(), "singleItem": true });
+    let delete = |at: usize| json!({ "sk": at.to_string(), "delete": true });
+    let ops: Value = (0..items).map(delete).collect();
+    // The queries beyond the items make it a call of several pages.
+    let queries = (0..2 * SIDE_BY_SIDE_MAX).map(single).collect();
+    [
+        (
+            "range",
+            "/app?delete".to_owned(),
+            json!([{ "partitionKey": pk }]),
+        ),
+        ("queries", "/app?delete".to_owned(), queries),
+        (
+            "transaction",
+            format!("/app/{pk}?transact"),
+            json!({ "ops": ops }),
+        ),
+    ]
+}
+
+#[actix_rt::test]
+async fn whenever_a_node_loses_its_peers_only_an_unchanged_partition_is_reported_as_unchanged() {
+    const ITEMS: usize = 2;
+    let ([site, ..], network) = Scene::three_sites().await;
+    let others = [2, 3].map(|number| NodeId([number; 32]));
+    let mut seen = BTreeSet::new();
+
+    // The fault comes in each round trip of each call, and lasts or ends at once.
+    let moments = (0..3).flat_map(|call| (0..4).map(move |step| (call, step)));
+    let faults = moments.flat_map(|moment| [(moment, false), (moment, true)]);
+    for ((call, step), is_back_at_once) in faults {
+        let pk = format!("{call}-{step}-{is_back_at_once}");
+        site.fill(&pk, ITEMS, 1).await;
+        sleep(MINUTE).await;
+
+        let (name, uri, body) = &deletions(&pk, ITEMS)[call];
+        let fault = async {
+            sleep(ROUND_TRIP * step + ROUND_TRIP / 4).await;
+            for other in others {
+                network.sever(NODE, other);
+                if is_back_at_once {
+                    reconnect(&network, other);
+                }
+            }
+        };
+        let (answer, ()) = join(site.admit(OWNER, uri, body).await, fault).await;
+        for other in others {
+            reconnect(&network, other);
+        }
+        sleep(MINUTE).await;
+
+        let (listing, _) = site
+            .timed("/app?search", &json!([{ "partitionKey": pk }]))
+            .await;
+        let left = listed(&listing)[0].1;
+        let Err(error) = answer else {
+            assert_eq!(left, 0, "{pk}");
+            continue;
+        };
+        let response = error.response("garage", "/app");
+        assert_eq!(response.status(), 503, "{pk}: {error}");
+        if response.headers().contains_key("x-troupe-applied") {
+            assert_eq!(left, ITEMS, "{pk}: {error}");
+        }
+        let variant = format!("{error:?}").split('(').next().unwrap().to_owned();
+        seen.insert(format!("{name}: {variant}"));
+    }
+
+    for outcome in [
+        "queries: Read",
+        "queries: PartlyDeleted",
+        "queries: BatchCutOff",
+        "range: Read",
+        "range: PartlyDeleted",
+        "transaction: TransactionUnknown",
+    ] {
+        assert!(
+            seen.contains(outcome),
+            "no fault led to {outcome}: {seen:?}"
+        );
     }
 }
 
