@@ -19,6 +19,11 @@ use troupe_harness::{
 /// The partition of all calls, within [`ANN`]. Its item `sk` is only read.
 const PK: &str = "u/ann/a";
 
+/// Stands for the sort key of the item that a call may change. Each cell has its own.
+const CELL: &str = "CELL";
+
+const TOKEN_HEADER: &str = "x-garage-causality-token";
+
 /// A prefix that does not cover [`PK`].
 const BOB: &str = "u/bob/";
 
@@ -66,22 +71,22 @@ impl Row {
             ..self
         }
     }
+
+    /// Puts the item of a cell in the place of [`CELL`].
+    fn aimed_at(mut self, sk: &str, item: &Item) -> Row {
+        let request = &mut self.request;
+        request.query = request.query.replace(CELL, sk);
+        request.body = String::from_utf8_lossy(&request.body)
+            .replace(CELL, sk)
+            .into();
+        request.replace(TOKEN_HEADER, |_| item.token.clone());
+        self
+    }
 }
 
-/// The item that one cell may change, and the tokens for its calls.
-struct Target<'t> {
-    sk: &'t str,
-    token: &'t str,
-    /// A token of the item `sk` that its value has outdated, so that a poll ends at once.
-    old_token: &'t str,
-}
-
-fn rows(client: &Client, target: &Target<'_>) -> Vec<Row> {
-    let Target {
-        sk,
-        token,
-        old_token,
-    } = *target;
+/// `old_token` is an outdated one of the item `sk`, so that a poll ends at once.
+fn rows(client: &Client, old_token: &str) -> Vec<Row> {
+    let sk = CELL;
     let row = |operation, need, request| Row {
         operation,
         request,
@@ -147,11 +152,7 @@ fn rows(client: &Client, target: &Target<'_>) -> Vec<Row> {
         ),
         row("InsertItem", Write, put()),
         row("InsertItem", ReadAndWrite, put().with("if-match", "*")),
-        row(
-            "DeleteItem",
-            Write,
-            delete().with("x-garage-causality-token", token),
-        ),
+        row("DeleteItem", Write, delete().with(TOKEN_HEADER, "")),
         row("DeleteItem", ReadAndWrite, delete().with("if-match", "*")),
         row("InsertBatch", Write, batch(item.clone())),
         row(
@@ -338,22 +339,17 @@ fn check(tenants: &Tenants<'_>, columns: &[Column]) {
     let master = &tenants.master;
     let old_token = master.read(PK, "sk").token;
     master.put(PK, "sk", Some(&old_token), "new").expect(204);
-    let row_count = sample_rows(master).len();
+    let row_count = rows(master, "").len();
 
     let mut faults = Vec::new();
     for column in columns {
         // Each cell has an item of its own, which holds a number so that `add` applies.
-        let sort_keys: Vec<_> = (0..row_count).map(|at| format!("cell/{at}")).collect();
+        let sort_keys: Vec<_> = (0..row_count).map(|at| format!("cell-{at}")).collect();
         let before = reset(master, &sort_keys);
 
         let mut outcomes = Vec::new();
-        for (at, sk) in sort_keys.iter().enumerate() {
-            let target = Target {
-                sk,
-                token: &before[sk].token,
-                old_token: &old_token,
-            };
-            let row = rows(&column.client, &target).swap_remove(at);
+        for (row, sk) in rows(&column.client, &old_token).into_iter().zip(&sort_keys) {
+            let row = row.aimed_at(sk, &before[sk]);
             let verdict = send(&row, column);
             outcomes.push((sk, row, verdict));
         }
@@ -380,17 +376,6 @@ fn check(tenants: &Tenants<'_>, columns: &[Column]) {
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
-fn sample_rows(client: &Client) -> Vec<Row> {
-    rows(
-        client,
-        &Target {
-            sk: "",
-            token: "",
-            old_token: "",
-        },
-    )
-}
-
 /// Gives each of these items the only value 1.
 fn reset(master: &Client, sort_keys: &[String]) -> BTreeMap<String, Item> {
     let set = |sk| json!({ "sk": sk, "set": base64("1") });
@@ -402,7 +387,7 @@ fn reset(master: &Client, sort_keys: &[String]) -> BTreeMap<String, Item> {
 }
 
 fn cells(master: &Client) -> BTreeMap<String, Item> {
-    let query = json!({ "partitionKey": PK, "prefix": "cell/" });
+    let query = json!({ "partitionKey": PK, "prefix": "cell-" });
     master.list(&query).into_iter().collect()
 }
 
@@ -431,10 +416,7 @@ fn every_operation_has_a_row() {
         .collect();
 
     let nobody = Client::new(([127, 0, 0, 1], 0).into(), Credentials::new("", ""), "app");
-    let listed: BTreeSet<_> = sample_rows(&nobody)
-        .iter()
-        .map(|row| row.operation)
-        .collect();
+    let listed: BTreeSet<_> = rows(&nobody, "").iter().map(|row| row.operation).collect();
     assert_eq!(listed, described);
 }
 
