@@ -19,7 +19,7 @@ pub(crate) const NON_MONOTONIC_HEADER: HeaderName =
 
 /// The names of all query parameters and JSON fields, and of the conditions, in lower case and
 /// without separators.
-const NAMES: [&str; 54] = [
+const NAMES: [&str; 55] = [
     "add",
     "allpartitions",
     "causalitytoken",
@@ -64,6 +64,7 @@ const NAMES: [&str; 54] = [
     "sortkey",
     "stamp",
     "start",
+    "subject",
     "take",
     "timeout",
     "tokens",
