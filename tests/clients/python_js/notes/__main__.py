@@ -50,8 +50,8 @@ def main(kind: str, folder: str, picture_file: str | None = None) -> None:
             stories.a_developer_sees_edited_files(site, ann)
         stories.a_share_is_withdrawn(site, ann, bob)
         stories.a_reader_cannot_write(site, ann, bob)
-        stories.notes_are_removed_from_a_device(site, ann)
         if kind == "compose":
+            stories.notes_are_removed_from_a_device(site, ann)
             stories.a_notebook_is_declined_left_and_deleted(site, ann, bob)
             stories.edits_arrive_once_a_share_returns(site, ann, bob)
             stories.the_page_follows_a_change_of_user(bob)
