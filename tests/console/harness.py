@@ -117,13 +117,13 @@ class Node:
         self.admin("AllowBucketKey", {"bucketId": bucket, "accessKeyId": self.key[0], "permissions": {"read": True, "write": True}})
         return bucket
 
-    def k2v(self, method, bucket, body, key=None, prefix=None):
-        """A signed call on a bucket. With `prefix`, it uses temporary credentials that may read there."""
+    def k2v(self, method, bucket, body, /, key=None, **user):
+        """A signed call on a bucket. With `user`, it uses temporary credentials that may read, and have these fields in their policy."""
         key_id, secret = key or self.key
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         headers = {"host": self.k2v_origin, "x-amz-content-sha256": "UNSIGNED-PAYLOAD", "x-amz-date": now}
-        if prefix:
-            policy = json.dumps({"expires": int(time.time()) + 3600, "bucket": bucket, "prefix": prefix, "read": True})
+        if user:
+            policy = json.dumps({"expires": int(time.time()) + 3600, "bucket": bucket, "read": True} | user)
             token = headers["x-amz-security-token"] = base64.urlsafe_b64encode(policy.encode()).decode().rstrip("=")
             secret = hmac.digest(secret.encode(), f"troupe-delegation-v1\n{token}".encode(), "sha256").hex()
         names, scope = ";".join(headers), f"{now[:8]}/garage/k2v/aws4_request"

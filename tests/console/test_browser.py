@@ -160,6 +160,23 @@ class WithScript(InBrowser):
             self.assertEqual(after["values"], [value])
             self.assertNotEqual(after["ct"], before)
 
+    def test_users_are_signed_out_from_activity_one_by_one(self):
+        node.bucket(self.name)
+        hostile = "<img src=x onerror=alert(1)>\u202e &=+"
+        # The first subject is spelled like the prefix, and shares its own prefix with the last.
+        users = [dict(subject=hostile, prefix="g/"), dict(prefix=hostile), dict(allPartitions=True), dict(subject="ann", prefix="g/")]
+        read = lambda user: node.k2v("SEARCH", self.name, [{"partitionKey": user.get("prefix", "any")}], **user).status
+        for at, user in enumerate(users[:3]):
+            # The request asks for another bucket than that of its credentials.
+            refusal = node.k2v("SEARCH", "dev", [], bucket=self.name, **user)
+            self.visit("/activity", q=json.loads(refusal.body)["requestId"])
+            self.reveal("Sign out")
+            self.sees(["for the subject <img", "for exactly the prefix <img", "for all partitions"][at])
+            self.assertEqual(read(user), 200)
+            self.submit("Sign this user out")
+            self.sees("The user is signed out")
+            self.assertEqual(list(map(read, users)), [403] * (at + 1) + [200] * (3 - at))
+
 
 class WithoutScript(WithScript):
     has_script = False
@@ -297,6 +314,7 @@ class Script(InBrowser):
         bucket = node.bucket("shown")
         node.put("shown", [("p", key, HOSTILE_VALUE) for key in HOSTILE_KEYS] + [("p", "s", b'{"a":[1,"b"]}'), ("p", "s", b"\0")])
         node.put("shown", [("p", "t", json.dumps(dict.fromkeys(HOSTILE_FIELDS, 10**70)).encode()), ("f/g/h", "s", b"")])
+        node.k2v("SEARCH", "shown", [{"partitionKey": "p"}], prefix="g/", subject="s" * 256)
         node.k2v("POST", "shown", [], key=(node.key[0], "wrong"))
         pages = [(path, {}) for path in ["", "/layout", "/buckets", "/keys", "/activity", "/login"]]
         pages += [("/bucket", dict(id=bucket)), ("/key", dict(id=node.key[0])), ("/browse", dict(bucket="shown", pk="p"))]

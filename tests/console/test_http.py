@@ -92,6 +92,7 @@ class Scopes(unittest.TestCase):
     def test_a_read_only_token_sees_no_forms_and_cannot_send_them(self):
         bucket, item = node.bucket("guarded"), dict(bucket="guarded", pk="p", sk="s")
         node.put("guarded", [("p", "s", b"kept")])
+        node.k2v("SEARCH", "guarded", [{"partitionKey": "p"}], prefix="g/")
         reader = Session(node, node.token(*READ_ONLY, "GetKeyInfo"))
         pages = [page_path(path) for path in ["", "/layout", "/buckets", "/keys", "/activity"]]
         pages += [page_path("/bucket", id=bucket), page_path("/key", id=node.key[0]), page_path("/browse", bucket="guarded", pk="p")]
@@ -107,6 +108,7 @@ class Scopes(unittest.TestCase):
             *(page_path(f"/key/{form}", id=node.key[0]) for form in ["create", "update", "delete"]),
             *(page_path(f"/grant/{form}", **grant) for form in ["allow", "deny"]),
             *(page_path(f"/item/{form}", **item) for form in ["save", "delete"]),
+            page_path("/activity/sign-out", key=node.key[0], bucket=bucket, prefix="g/"),
         ]:
             answer = reader.post(path, gateway=1, read=1, other=node.key[0], allow_down_nodes=1, etag=node.item(**item)["etag"].strip('"'))
             self.assertEqual(answer.status, 403, path)
@@ -257,6 +259,16 @@ class Contents(unittest.TestCase):
         self.assertRegex(page.result().text, "Temporary credentials for.*&lt;eve&gt;")
         self.assertRegex(operator.get(page_path("/activity", q=json.loads(refusal.body)["requestId"])).text, "outside_prefix.*&lt;eve&gt;")
 
+    def test_a_sign_out_names_exactly_one_user_and_is_audited(self):
+        where = dict(key=node.key[0], bucket=node.bucket("signed"))
+        for users in [{}, dict(prefix=""), dict(subject="eve", prefix="g/"), dict(subject="eve", all_partitions=1)]:
+            self.assertEqual(operator.post(page_path("/activity/sign-out", **where, **users)).status, 400, users)
+        path = page_path("/activity/sign-out", **where, subject="eve")
+        self.assertEqual((operator.get(path).status, operator.send(path, {}).status), (404, 403))
+        self.assertEqual(node.k2v("SEARCH", "signed", [], allPartitions=True, subject="eve").status, 200)
+        self.assertEqual(operator.post(path).status, 303)
+        node.logged(r'who=operator via=console .* action=RevokeCredentials result=ok details=.*"subject":"eve"')
+
     def test_the_largest_partitions_come_first(self):
         bucket = node.bucket("sizes")
         node.put("sizes", [(f"p{size}", "s", b"x" * size) for size in range(1, 40)])
@@ -346,6 +358,8 @@ class Contents(unittest.TestCase):
         repeated = ",".join(f'"{"<" * 60}{number % 20}":"{"<" * 300}"' for number in range(80))
         for sibling in range(5):
             crowded.put("heavy", [(pk, f"{long}{number}", f'{{{repeated},"n":{sibling}}}'.encode()) for pk in ["records", "\x01/" * 500] for number in range(3)])
+        for number in range(100):
+            crowded.k2v("SEARCH", "heavy", [{"partitionKey": "p"}], prefix=f"{long[:500]}{number}")
         session = Session(crowded)
         pages = [page_path(path) for path in ["", "/layout", "/buckets", "/browse", "/keys", "/activity"]]
         pages += [page_path("/bucket", id=bucket), page_path("/key", id=crowded.key[0]), page_path("/browse", bucket="heavy")]

@@ -1,18 +1,20 @@
-//! The last refused and slow requests of all nodes, with their reasons.
+//! The last refused and slow requests of all nodes, with their reasons. The users who made them
+//! can be signed out.
 
 use crate::CallFailure;
 use crate::console::fields::url;
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::LIST_BYTES_MAX;
-use crate::console::stored_text::{cell, user};
-use crate::console::visit::{ALL_NODES, Visit};
+use crate::console::stored_text::{cell, line, user};
+use crate::console::visit::{ALL_NODES, Done, Visit};
 use crate::console::widgets::{
-    Tone, badge, bounded_table, card, count, counted, empty, field, filter, latency, sentence,
-    short_id, when,
+    Tone, badge, bounded_table, card, confirmed, count, counted, empty, field, filter, latency,
+    sentence, short_id, when,
 };
-use crate::model::{MultiResponse, RecentRequest, RecentRequestsResp};
+use crate::model::{MultiResponse, RecentRequest, RecentRequestsResp, RevokeCredentialsRequest};
 use jiff::Timestamp;
 use maud::{Markup, html};
+use serde::de::IgnoredAny;
 use std::cmp::Reverse;
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
@@ -32,9 +34,10 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
 
         let columns = [
             ("Reason", ""),
-            ("Request", ""),
-            ("Key", "wide"),
+            ("Request", "wide"),
+            ("Key and user", "caller"),
             ("Last", "num wide"),
+            ("Change", "end"),
         ];
         match requests.is_empty() {
             true => when_empty,
@@ -42,7 +45,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
                 &columns,
                 requests,
                 (LIST_BYTES_MAX, "troupe activity"),
-                |(node, request)| row(node, request),
+                |(node, request)| row(visit, node, request),
             ),
         }
     };
@@ -63,7 +66,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     );
 
     let body = html! {
-        (filter(&url("/activity", &[]), &[], &field("Reason, status, call, bucket, key, prefix or request id", "q", visit.query.text("q"), "any")))
+        (filter(&url("/activity", &[]), &[], &field("Reason, status, call, bucket, key, user or request id", "q", visit.query.text("q"), "any")))
         div.sections id="list" data-live {
             @if !recent.error.is_empty() {
                 p.note.warning { "The requests of " (counted(recent.error.len() as u64, "node")) " are missing: no answer came." }
@@ -76,6 +79,27 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         updates: Updates::Periodic,
         ..Page::of("Activity", body)
     })
+}
+
+/// Revokes the temporary credentials of the user that the query names. The call refuses a query
+/// that names none or several, so a missing prefix never means all partitions.
+pub(super) async fn sign_out(visit: &Visit<'_>) -> Result<Done, CallFailure> {
+    let query = &visit.query;
+    let request = RevokeCredentialsRequest {
+        access_key_id: query.text("key").to_owned(),
+        bucket_id: query.text("bucket").to_owned(),
+        prefix: query.get("prefix").map(str::to_owned),
+        all_partitions: query.has("all_partitions"),
+        subject: query.get("subject").map(str::to_owned),
+    };
+    visit
+        .api
+        .post::<IgnoredAny>("RevokeCredentials", &[], &request)
+        .await?;
+    Ok(Done::new(
+        query.url("/activity", &["q"], &[]),
+        "The user is signed out. The application can still issue new credentials.",
+    ))
 }
 
 fn matches(request: &RecentRequest, search: &str) -> bool {
@@ -95,7 +119,7 @@ fn matches(request: &RecentRequest, search: &str) -> bool {
         .any(|text| text.to_lowercase().contains(search))
 }
 
-fn row(node: &str, request: &RecentRequest) -> Markup {
+fn row(visit: &Visit<'_>, node: &str, request: &RecentRequest) -> Markup {
     let outcome = match request.milliseconds {
         Some(ms) => badge(Tone::Warning, &latency(ms as f64 * 1000.0)),
         None => badge(
@@ -115,8 +139,8 @@ fn row(node: &str, request: &RecentRequest) -> Markup {
                 @if request.count > 1 { " " span.faint { "× " (count(request.count)) } }
                 small { (sentence(&request.detail)) }
             }
-            td.whole { (cell(&request.call)) @if let Some(bucket) = &request.bucket { small { (cell(bucket)) } } }
-            td.wide {
+            td.wide { (cell(&request.call)) @if let Some(bucket) = &request.bucket { small { (cell(bucket)) } } }
+            td {
                 @if let Some(id) = &request.access_key_id {
                     a href=(url("/key", &[("id", id)])) { (cell(request.key_name.as_deref().filter(|name| !name.is_empty()).unwrap_or(id))) }
                 } @else { span.faint { "none" } }
@@ -128,6 +152,49 @@ fn row(node: &str, request: &RecentRequest) -> Markup {
                 (when(&request.time)) small { "on " (short_id(node)) }
                 @if let Some(id) = &request.request_id { small title="Request id" { code { (cell(id)) } } }
             }
+            td.end { @if let Some(form) = sign_out_form(visit, request) { (form) } }
         }
     }
+}
+
+/// `None` unless the request had temporary credentials, and the session may revoke them.
+fn sign_out_form(visit: &Visit<'_>, request: &RecentRequest) -> Option<Markup> {
+    if !visit.may("RevokeCredentials") {
+        return None;
+    }
+    let key = request.access_key_id.as_deref()?;
+    // A refused request may have asked for another bucket than that of its credentials.
+    let bucket = request.user_bucket_id.as_deref()?;
+
+    let (user_field, whose) = match (request.subject.as_deref(), request.prefix.as_deref()) {
+        (Some(subject), _) => (
+            ("subject", subject),
+            html! { "for the subject " code { (line(subject)) } ", whatever their prefix." },
+        ),
+        (None, Some("")) => (
+            ("all_partitions", "1"),
+            html! { "for all partitions, also those with a subject. Credentials with a prefix stay valid." },
+        ),
+        (None, Some(prefix)) => (
+            ("prefix", prefix),
+            html! { "for exactly the prefix " code { (line(prefix)) } ", also those with a subject." },
+        ),
+        (None, None) => return None,
+    };
+
+    let action = visit.query.url(
+        "/activity/sign-out",
+        &["q"],
+        &[("key", key), ("bucket", bucket), user_field],
+    );
+    let warning = html! {
+        p { "This ends the temporary credentials that this key has issued so far, in their bucket, " (whose) }
+        p.hint { "The application can issue new ones. To keep the user out, remove the user there first." }
+    };
+    Some(confirmed(
+        visit,
+        ("Sign out", "Sign this user out"),
+        &action,
+        &warning,
+    ))
 }

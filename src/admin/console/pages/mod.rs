@@ -64,6 +64,7 @@ pub(super) async fn act(visit: &Visit<'_>, path: &str, form: &Fields) -> Result<
         "/key/update" => keys::update(visit, form).await,
         "/key/limits" => keys::set_limits(visit, form).await,
         "/key/delete" => keys::delete(visit).await,
+        "/activity/sign-out" => activity::sign_out(visit).await,
         _ => Err(failure(
             StatusCode::NOT_FOUND,
             "the console has no such form",
