@@ -144,13 +144,13 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "slow: run `.ci/run`"]
-    fn a_million_subjects_neither_fill_the_cache_nor_displace_one_with_a_request() {
+    fn ever_new_subjects_neither_fill_the_cache_nor_displace_one_with_a_request() {
         let key = KeyId::from_random([7; 12]);
-        let subject = |number: u32| (key, User::Subject(number.to_string().parse().unwrap()));
+        let subject = |number: usize| (key, User::Subject(number.to_string().parse().unwrap()));
         let mut cache = CachedUsers::default();
         let in_use = cache.get(&subject(0));
-        for number in 1..1_000_000 {
+        // After the second sweep, the cache only repeats itself.
+        for number in 1..=2 * REVOCATION_USERS_MAX {
             cache.get(&subject(number));
             assert!(cache.users.len() <= REVOCATION_USERS_MAX + 1);
         }

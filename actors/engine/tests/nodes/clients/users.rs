@@ -6,12 +6,12 @@ use crate::run::Promise;
 use std::collections::BTreeMap;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CUT_OFF_AFTER_MS};
-use troupe_control::{KeyId, Revocation, User};
+use troupe_control::{KeyId, Revocation, Subject, User};
 use troupe_test_engines::BUCKET;
 
 pub(crate) const KEY: KeyId = KeyId::from_random([7; 12]);
-/// Ann is known by her prefix, and Bob by his subject.
-pub(super) const USERS: [&str; 2] = ["ann/", "bob"];
+/// Their prefixes.
+pub(super) const USERS: [&str; 2] = ["ann/", "bob/"];
 
 #[derive(Default)]
 pub(super) struct Users {
@@ -26,13 +26,14 @@ struct SignOut {
     acknowledged_ms: u64,
 }
 
+/// Only Bob has a subject. It is spelt like his prefix, so that both items are in one shard.
+fn subject_of(user: &str) -> Option<Subject> {
+    (user == "bob/").then(|| user.parse().unwrap())
+}
+
 /// What a revocation of `user` names.
 pub(super) fn named(user: &str) -> User {
-    if user.ends_with('/') {
-        User::of_prefix(PartitionKey::new(user).ok())
-    } else {
-        User::Subject(user.parse().unwrap())
-    }
+    subject_of(user).map_or(User::of_prefix(PartitionKey::new(user).ok()), User::Subject)
 }
 
 pub(super) async fn sign_out(client: &Client) -> Served {
@@ -75,12 +76,10 @@ pub(super) async fn authenticate(client: &Client) -> Served {
     let Client { run, engine, .. } = client;
     let user = run.pick(&USERS);
     let now = engine.replicas.time().now().current()?;
-    let (prefix, subject) = match named(user) {
-        User::AllPartitions => (None, None),
-        User::Prefix(prefix) => (Some(prefix), None),
-        User::Subject(subject) => (None, Some(subject)),
-    };
-    let known = engine.replicas.revocations(KEY, prefix, subject).await;
+    let known = engine
+        .replicas
+        .revocations(KEY, PartitionKey::new(user).ok(), subject_of(user))
+        .await;
     let is_revoked = |issued_ms: u64| known.any(|it| issued_ms <= it.date.unix_ms);
     is_revoked(u64::MAX)?;
 
