@@ -52,6 +52,8 @@ pub struct Call {
     /// For how long a call with an id waits out 429s, if that is less than the retry policy allows.
     pub(crate) patience: Option<Duration>,
     pub(crate) line: Line,
+    /// Whether it is a ReadItem or a Transact, the calls that a pipeline can carry.
+    pub(crate) is_item_or_transaction: bool,
     /// The id of the request that this call repeats, of which a copy may have been applied.
     pub(crate) repeated_id: Option<String>,
 }
@@ -64,7 +66,7 @@ pub(crate) enum Line {
     Leases,
 }
 
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
+pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
 /// A single value is returned as raw bytes, and several as a list.
 const ANY_VALUES: HeaderValue =
@@ -93,6 +95,7 @@ impl Call {
         let mut call = Self::new(Method::GET, partition_path(bucket, pk)?, Safety::Read);
         call.accept = Some(ANY_VALUES);
         call.query = query([("sort_key", sort_key(sk)?)]);
+        call.is_item_or_transaction = true;
         Ok(call)
     }
 
@@ -260,10 +263,16 @@ impl Call {
         Duration::from_secs(self.body.len() as u64 / limits::UPLOAD_BYTES_PER_S_MIN)
     }
 
+    /// The path without the partition key: `/bucket`.
+    pub(crate) fn bucket_path(&self) -> &str {
+        let second_slash = self.path.match_indices('/').nth(1);
+        second_slash.map_or(&self.path, |(at, _)| &self.path[..at])
+    }
+
     /// A small read of the same bucket, which probes whether a server responds.
     pub(crate) fn probe(&self) -> Self {
-        let bucket = self.path.split('/').nth(1).unwrap_or_default();
-        let mut call = Self::new(Method::GET, format!("/{bucket}/{PROBE_KEY}"), Safety::Read);
+        let path = format!("{}/{PROBE_KEY}", self.bucket_path());
+        let mut call = Self::new(Method::GET, path, Safety::Read);
         call.accept = Some(ANY_VALUES);
         call.query = query([("sort_key", PROBE_KEY)]);
         call
@@ -301,7 +310,18 @@ impl Call {
         } else {
             Safety::ConditionalWrite
         };
-        Self::post(partition_path(bucket, pk)?, "transact", safety).with_json(&WireTransact { ops })
+        let mut call = Self::post(partition_path(bucket, pk)?, "transact", safety);
+        call.is_item_or_transaction = true;
+        call.with_json(&WireTransact { ops })
+    }
+
+    /// Carries other calls. Each of them can be repeated as safely as a read.
+    pub(crate) fn pipeline(bucket_path: &str, body: Bytes) -> Self {
+        Self {
+            content_type: Some(JSON),
+            body,
+            ..Self::post(bucket_path.to_owned(), "pipeline", Safety::Read)
+        }
     }
 
     /// Lists the sort keys of a range.
@@ -377,6 +397,7 @@ impl Call {
             held: None,
             patience: None,
             line: Line::Usual,
+            is_item_or_transaction: false,
             repeated_id: None,
         }
     }
@@ -464,10 +485,12 @@ fn token_text(token: &CausalityToken) -> Result<&str, InvalidArgument> {
 
 /// Encodes a query. The pairs must be sorted by name, so that the sent query equals the signed one.
 fn query<'a>(pairs: impl IntoIterator<Item = (&'static str, &'a str)>) -> String {
-    let pairs = pairs
-        .into_iter()
-        .map(|(name, value)| format!("{name}={}", percent::encoded(value)));
-    pairs.collect::<Vec<_>>().join("&")
+    let mut query = String::new();
+    for (name, value) in pairs {
+        let separator = if query.is_empty() { "" } else { "&" };
+        query.extend([separator, name, "=", &percent::encoded(value)]);
+    }
+    query
 }
 
 #[cfg(test)]

@@ -36,6 +36,27 @@ pub const ATTEMPTS_MAX: u32 = 5;
 /// a line of their own. Watches, polls and waiting takes do not count.
 pub const CALLS_MAX: usize = 100;
 
+/// How many calls share a request: the most that a node accepts. Further ones go into another.
+pub const PIPELINE_ENTRIES_MAX: usize = 64;
+
+/// The size of those calls together: half of what a node accepts, and far below the usual limit of
+/// a proxy. Further ones go into another request.
+pub const PIPELINE_BYTES_MAX: usize = 64 << 10;
+
+/// A larger call travels alone, so that it holds up no small one.
+pub const PIPELINE_ENTRY_BYTES_MAX: usize = 8 << 10;
+
+/// A longer line of a pipeline's answer counts as garbled, and the calls without a line are
+/// repeated. A node sends large answers only to lone calls.
+pub const PIPELINE_LINE_BYTES_MAX: usize = 1 << 20;
+
+/// How long a pipeline's answer may go on after its last line, before its connection is closed. No
+/// call waits for this.
+pub const PIPELINE_END_MAX: Duration = Duration::from_secs(1);
+
+/// How long calls travel alone to an endpoint that has refused a pipeline. It may be upgraded.
+pub const PIPELINE_PAUSE: Duration = Duration::from_secs(10);
+
 /// How long a write with a request id is repeated: enough for a cluster to restart. The caller then
 /// sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
 pub const DEADLINE: Duration = Duration::from_secs(60);

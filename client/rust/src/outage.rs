@@ -129,6 +129,11 @@ impl Wait {
     }
 }
 
+/// Whether the present task waits for a job or a lock.
+pub(crate) fn is_in_wait() -> bool {
+    WAIT.try_with(|_| ()).is_ok()
+}
+
 /// A copy of the write with this id joins the line.
 pub(crate) fn copy_waits(id: &str) {
     record(|progress| progress.copy = CopyState::InLine(id.to_owned()));

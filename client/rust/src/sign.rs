@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 use std::fmt;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -42,6 +42,14 @@ pub(crate) struct Signer {
     key_id: String,
     secret: String,
     pub(crate) session_token: Option<String>,
+    /// The last key that has signed. Deriving one takes four HMACs, and a signature only one.
+    day_key: Mutex<Option<DayKey>>,
+}
+
+/// The signing key of one day and region.
+struct DayKey {
+    scope: String,
+    key: [u8; 32],
 }
 
 impl Signer {
@@ -52,6 +60,7 @@ impl Signer {
             key_id: key_id.to_owned(),
             secret: secret.to_owned(),
             session_token: None,
+            day_key: Mutex::new(None),
         }
     }
 
@@ -171,12 +180,10 @@ impl Signer {
         );
 
         let request_hash = hex::encode(Sha256::digest(canonical_request.as_bytes()));
-        let string_to_sign = format!(
-            "{ALGORITHM}\n{date_time}\n{}\n{request_hash}",
-            self.scope(date_time)
-        );
+        let scope = self.scope(date_time);
+        let string_to_sign = format!("{ALGORITHM}\n{date_time}\n{scope}\n{request_hash}");
 
-        let key = self.signing_key(&date_time[..8]);
+        let key = self.signing_key(scope);
         let signature = hex::encode(hmac(&key, string_to_sign.as_bytes()));
         (signature, signed_names)
     }
@@ -189,12 +196,23 @@ impl Signer {
         )
     }
 
-    fn signing_key(&self, date: &str) -> [u8; 32] {
-        let secret = format!("AWS4{}", self.secret);
-        let date_key = hmac(secret.as_bytes(), date.as_bytes());
-        let region_key = hmac(&date_key, self.region().as_bytes());
-        let service_key = hmac(&region_key, SERVICE.as_bytes());
-        hmac(&service_key, b"aws4_request")
+    /// The key of a scope, which changes at midnight, with a corrected clock or with an adopted
+    /// region.
+    fn signing_key(&self, scope: String) -> [u8; 32] {
+        let mut kept = self.day_key.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(day_key) = kept.as_ref().filter(|day_key| day_key.scope == scope) {
+            return day_key.key;
+        }
+
+        // The parts come from the scope itself, because another thread may adopt a region now.
+        let mut key = [0; 32];
+        let mut parent = format!("AWS4{}", self.secret).into_bytes();
+        for part in scope.split('/') {
+            key = hmac(&parent, part.as_bytes());
+            parent = key.to_vec();
+        }
+        *kept = Some(DayKey { scope, key });
+        key
     }
 }
 
@@ -303,6 +321,33 @@ mod tests {
             )),
             "60e431591ee0b67f0d8a26aacbf5b77f8e0bc6213728c5140546040f0ee37f54"
         );
+    }
+
+    #[test]
+    fn the_kept_key_follows_the_day_and_the_region() {
+        let signature = |signer: &Signer, seconds| {
+            let request = ToSign {
+                method: &Method::GET,
+                path: "/b",
+                query: "",
+                body: &[],
+            };
+            let mut headers = HeaderMap::new();
+            let now = UNIX_EPOCH + Duration::from_secs(seconds);
+            signer.sign(&request, &mut headers, now).unwrap();
+            headers[AUTHORIZATION].clone()
+        };
+        let fresh = |region| Signer::new(region, "GK1", "hush");
+
+        let mut used = fresh("garage");
+        for seconds in [86_398, 86_399, 86_400, 0] {
+            assert_eq!(
+                signature(&used, seconds),
+                signature(&fresh("garage"), seconds)
+            );
+        }
+        used.adopted_region = Some(OnceLock::from("moon".to_owned()));
+        assert_eq!(signature(&used, 0), signature(&fresh("moon"), 0));
     }
 
     #[test]

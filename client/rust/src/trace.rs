@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 
 tokio::task_local! {
     /// The `traceparent` of the task that this one makes a request for.
@@ -23,12 +25,17 @@ pub(crate) struct TraceSource(pub(crate) Box<dyn Fn() -> Option<String> + Send +
 impl TraceSource {
     /// Call it after signing, because proxies that take part in a trace rewrite the header.
     pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
+        if let Some(value) = self.current() {
+            headers.insert("traceparent", value);
+        }
+    }
+
+    /// The `traceparent` of the present call, unless it cannot be a header.
+    pub(crate) fn current(&self) -> Option<HeaderValue> {
         let parent = INHERITED
             .try_with(Clone::clone)
             .unwrap_or_else(|_| self.0());
-        if let Some(value) = parent.and_then(|text| HeaderValue::try_from(text).ok()) {
-            headers.insert("traceparent", value);
-        }
+        HeaderValue::try_from(parent?).ok()
     }
 }
 
@@ -40,7 +47,7 @@ impl fmt::Debug for TraceSource {
 
 /// The id that the server gave to the request of an answer.
 pub(crate) fn request_id(headers: &HeaderMap) -> Option<String> {
-    Some(headers.get("x-amz-request-id")?.to_str().ok()?.to_owned())
+    Some(headers.get(REQUEST_ID)?.to_str().ok()?.to_owned())
 }
 
 /// The end of an error's message.

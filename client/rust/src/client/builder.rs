@@ -1,6 +1,7 @@
 //! Building a client.
 
 use super::Clock;
+use super::pipeline::{Pipelines, Pipelining};
 use crate::client::{Inner, K2vClient};
 use crate::endpoint_pool::EndpointPool;
 use crate::error::{Error, InvalidArgument};
@@ -39,6 +40,7 @@ pub struct ClientBuilder {
     request_timeout: Duration,
     response_bytes_max: usize,
     retry: RetryPolicy,
+    pipelining: Pipelining,
     connecting: Connecting,
     http_client: Option<HttpClient>,
 }
@@ -91,6 +93,7 @@ impl ClientBuilder {
             request_timeout: limits::REQUEST_TIMEOUT,
             response_bytes_max: limits::RESPONSE_BYTES_MAX,
             retry: RetryPolicy::default(),
+            pipelining: Pipelining::ConcurrentCalls,
             connecting: Connecting {
                 roots: Roots::System,
                 connect_timeout: limits::CONNECT_TIMEOUT,
@@ -169,6 +172,33 @@ impl ClientBuilder {
     #[must_use]
     pub fn retry(mut self, policy: RetryPolicy) -> Self {
         self.retry = policy;
+        self
+    }
+
+    /// Whether concurrent calls on one bucket share requests (default true). That takes far less
+    /// processor time than a request for each. It applies to reads of an item and to transactions
+    /// of up to 8 KiB, such as `get`, `set` and `incr`. Each call keeps its own result and
+    /// deadline, and a lone call is an ordinary request.
+    ///
+    /// Turn it off behind a proxy that holds answers back, where each call would wait for the
+    /// slowest of its request. A server without pipelines, such as Garage, needs no setting: it
+    /// refuses one, and calls then travel alone for [a while](limits::PIPELINE_PAUSE).
+    #[must_use]
+    pub fn pipelining(mut self, is_on: bool) -> Self {
+        self.pipelining = if is_on {
+            Pipelining::ConcurrentCalls
+        } else {
+            Pipelining::Off
+        };
+        self
+    }
+
+    /// Sends even a lone call in a pipeline, so that tests can compare both ways. It is no part of
+    /// the stable interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pipeline_every_call(mut self) -> Self {
+        self.pipelining = Pipelining::EveryCall;
         self
     }
 
@@ -260,6 +290,7 @@ impl ClientBuilder {
                 response_bytes_max: self.response_bytes_max,
                 retry: self.retry,
                 lines: super::line::Lines::new(),
+                pipelines: Pipelines::new(self.pipelining),
                 was_answered: AtomicBool::new(false),
                 has_seen_etag: AtomicBool::new(false),
                 signing_clock: Clock::default(),

@@ -40,6 +40,10 @@ impl K2vClient {
         may_fail_over: bool,
         failures: u32,
     ) -> Result<(ChosenEndpoint<'_>, Result<CallResponse, Error>), Error> {
+        // It counts from here, so that the first task of a burst already finds the others.
+        let candidate = self.inner.pipelines.candidate(call, failures);
+        let may_share = candidate.is_some();
+
         let client = self.clone();
         let call = call.clone();
         let attempt = Box::pin(async move {
@@ -59,7 +63,7 @@ impl K2vClient {
                 tokio::task::yield_now().await;
             }
             let answer = client
-                .attempt(chosen, &call, timeout, may_fail_over, failures)
+                .attempt(chosen, &call, timeout, may_fail_over, failures, may_share)
                 .await;
             Ok::<_, Error>((chosen.index, chosen.since, answer))
         });

@@ -3,6 +3,7 @@
 mod builder;
 mod line;
 mod once;
+mod pipeline;
 mod probe;
 mod send;
 
@@ -42,6 +43,7 @@ struct Inner {
     trace: Option<TraceSource>,
     http: HttpClient,
     lines: line::Lines,
+    pipelines: pipeline::Pipelines,
     request_timeout: Duration,
     response_bytes_max: usize,
     retry: RetryPolicy,

@@ -34,12 +34,14 @@ const APPLIED: HeaderName = HeaderName::from_static("x-troupe-applied");
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
 const EVENTS: &str = "text/event-stream";
+pub(super) const JSON_LINES: &str = "application/x-ndjson";
 
 /// A successful response.
+#[derive(Debug)]
 pub(crate) struct CallResponse {
-    status: StatusCode,
-    headers: HeaderMap,
-    body: Bytes,
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
 }
 
 impl K2vClient {
@@ -139,9 +141,16 @@ impl K2vClient {
         after: Duration,
         may_fail_over: bool,
         failures: u32,
+        may_share: bool,
     ) -> Result<CallResponse, Error> {
         let endpoints = &self.inner.endpoints;
-        let exchange = self.exchange(chosen, call, after);
+        let exchange = async {
+            if may_share && let Some(answer) = self.exchange_in_pipeline(chosen, call, after).await
+            {
+                return answer;
+            }
+            self.exchange(chosen, call, after).await
+        };
         let silence = async {
             if failures > 0 {
                 tokio::time::sleep(call.upload_time()).await;
@@ -205,7 +214,7 @@ impl K2vClient {
     /// Sends a call, and returns a successful response before its body is read. A call that is
     /// refused for its time or region has had no effect, so it is signed with the server's and sent
     /// once more, whatever the retry policy is.
-    async fn open(
+    pub(super) async fn open(
         &self,
         http: &HttpClient,
         chosen: ChosenEndpoint<'_>,
@@ -241,7 +250,7 @@ impl K2vClient {
 
         let bytes_max = match (response.status(), content_type(response.headers())) {
             (StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED, _)
-            | (StatusCode::OK, Some(JSON | BYTES | EVENTS)) => {
+            | (StatusCode::OK, Some(JSON | BYTES | EVENTS | JSON_LINES)) => {
                 self.observe_node(chosen, response.headers());
                 return Ok(response);
             }
@@ -293,10 +302,14 @@ impl K2vClient {
     fn observe_node(&self, chosen: ChosenEndpoint<'_>, headers: &HeaderMap) {
         self.inner.endpoints.record_activity(&chosen);
         self.inner.was_answered.store(true, Ordering::Relaxed);
-        self.inner
-            .has_seen_etag
-            .fetch_or(headers.contains_key(ETAG), Ordering::Relaxed);
+        self.observe_etag(headers);
         self.observe_date(headers);
+    }
+
+    pub(super) fn observe_etag(&self, headers: &HeaderMap) {
+        if !self.has_seen_etag() && headers.contains_key(ETAG) {
+            self.inner.has_seen_etag.store(true, Ordering::Relaxed);
+        }
     }
 }
 
@@ -385,7 +398,7 @@ impl CallResponse {
 }
 
 /// The content type without parameters, which a proxy may have added.
-fn content_type(headers: &HeaderMap) -> Option<&str> {
+pub(super) fn content_type(headers: &HeaderMap) -> Option<&str> {
     headers
         .get(CONTENT_TYPE)?
         .to_str()
@@ -448,7 +461,7 @@ struct WireError {
 }
 
 /// Parses an error response. A [foreign](RemoteError::is_foreign) one yields only a status.
-fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
+pub(super) fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
     let WireError {
         code,
         message,

@@ -59,6 +59,8 @@ impl K2vClientConfig {
             &self.aws_access_key_id,
             &self.aws_secret_access_key,
         );
+        // Programs that were written for Garage expect only the requests of K2V.
+        let builder = builder.pipelining(false);
         match &self.user_agent {
             Some(user_agent) => builder.user_agent(user_agent),
             None => builder,

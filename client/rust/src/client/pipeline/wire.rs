@@ -1,0 +1,120 @@
+//! The format of a Pipeline.
+//!
+//! ```text
+//! request   {"entries":[{"pk":"p","sk":"k"},{"pk":"p","transact":BODY,"traceparent":"…"}]}
+//! answer    {"index":1,"status":200,"headers":{…},"body":…}    a line for each entry, in any order
+//!           {"index":0,"alone":true}
+//! ```
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use percent_encoding::percent_decode_str;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::call::{Call, JSON};
+use crate::client::CallResponse;
+use crate::error::Source;
+use crate::limits;
+
+/// Room for an entry's punctuation and the names of its fields.
+const ENTRY_FRAME_BYTES: usize = 32;
+
+/// The entry of a ReadItem or a Transact. `None` if it is too large to travel with others.
+pub(super) fn entry(call: &Call, traceparent: Option<&HeaderValue>) -> Option<Vec<u8>> {
+    if call.body.len() > limits::PIPELINE_ENTRY_BYTES_MAX {
+        return None;
+    }
+    let bytes = ENTRY_FRAME_BYTES + call.path.len() + call.query.len() + call.body.len();
+    let mut json = Vec::with_capacity(bytes);
+
+    let (_, partition_key) = call.path.rsplit_once('/')?;
+    json.extend_from_slice(br#"{"pk":"#);
+    push_key(&mut json, partition_key)?;
+
+    if let Some(sort_key) = call.query.strip_prefix("sort_key=") {
+        json.extend_from_slice(br#","sk":"#);
+        push_key(&mut json, sort_key)?;
+    } else {
+        // A repetition travels alone, and its request id is bound to these very bytes.
+        json.extend_from_slice(br#","transact":"#);
+        json.extend_from_slice(&call.body);
+    }
+
+    if let Some(text) = traceparent.and_then(|value| value.to_str().ok()) {
+        json.extend_from_slice(br#","traceparent":"#);
+        serde_json::to_writer(&mut json, text).ok()?;
+    }
+    json.push(b'}');
+    (json.len() <= limits::PIPELINE_ENTRY_BYTES_MAX).then_some(json)
+}
+
+/// The body of a request with these entries.
+pub(super) fn body(entries: &[&[u8]]) -> Bytes {
+    let list = entries.join(&b',');
+    [br#"{"entries":["#, &list[..], b"]}"].concat().into()
+}
+
+/// The index of a line's entry, and its response of any status. It has none if it is to be sent
+/// alone.
+pub(super) fn parse_line(line: &[u8]) -> Result<(usize, Option<CallResponse>), Source> {
+    let line: WireLine<'_> = serde_json::from_slice(line)?;
+    if line.alone {
+        return Ok((line.index, None));
+    }
+
+    let mut headers = HeaderMap::new();
+    headers.try_insert(CONTENT_TYPE, JSON)?;
+    for (name, value) in line.headers {
+        headers.try_insert(HeaderName::try_from(name)?, value.try_into()?)?;
+    }
+    let body = line.body.ok_or("a line has no body")?;
+    let response = CallResponse {
+        status: StatusCode::from_u16(line.status.ok_or("a line has no status")?)?,
+        headers,
+        body: Bytes::copy_from_slice(body.get().as_bytes()),
+    };
+    Ok((line.index, Some(response)))
+}
+
+#[derive(Deserialize)]
+struct WireLine<'a> {
+    index: usize,
+    #[serde(default)]
+    alone: bool,
+    status: Option<u16>,
+    #[serde(borrow, default)]
+    headers: BTreeMap<&'a str, String>,
+    #[serde(borrow)]
+    body: Option<&'a RawValue>,
+}
+
+/// Appends a key, which is given as it stands in a URL, as a JSON string.
+fn push_key(json: &mut Vec<u8>, encoded: &str) -> Option<()> {
+    let key = percent_decode_str(encoded).decode_utf8().ok()?;
+    serde_json::to_writer(json, &key).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn an_entry_names_the_keys_of_its_call(
+            pk in "([/?&=%+#\" é\n]|%2F|\\.){1,8}",
+            sk in "([/?&=%+#\" é\n]|%2F|sort_key=){1,8}",
+        ) {
+            let call = Call::read_item("a/b", &pk, &sk).unwrap();
+            let sent = body(&[&entry(&call, None).unwrap()]);
+            let sent: Value = serde_json::from_slice(&sent).unwrap();
+            prop_assert_eq!(sent, json!({ "entries": [{ "pk": pk, "sk": sk }] }));
+        }
+    }
+}
