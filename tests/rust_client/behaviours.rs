@@ -1,6 +1,8 @@
 //! The library has the behaviours of `tests/vectors/behaviours.md`, at three real nodes of which
 //! one is killed half way. Each behaviour is a function of its name, which also names its
 //! partition.
+//!
+//! With `TROUPE_TEST_PIPELINED`, even a lone call travels in a pipeline, if it may.
 
 use crate::faulty_proxy::{FaultyProxy, certificate, fault_cases};
 use bytes::Bytes;
@@ -8,9 +10,10 @@ use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
 use k2v_client::{
-    BatchDelete, BatchInsert, BatchRead, Bucket, Call, Delegation, Error, ErrorClass, Event,
-    Events, Expiry, FailureReason, Items, K2vClient, KeyRange, Lock, Op, Partition, Queue,
-    QueueStats, RateLimit, ResetReason, RetryPolicy, Scope, Union, Value, to_json,
+    BatchDelete, BatchInsert, BatchRead, Bucket, Call, ClientBuilder, Delegation, Error,
+    ErrorClass, Event, Events, Expiry, FailureReason, Items, K2vClient, KeyRange, Lock, Op,
+    Partition, Queue, QueueStats, RateLimit, ResetReason, RetryPolicy, Scope, Union, Value,
+    to_json,
 };
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -99,6 +102,8 @@ async fn the_library_has_the_behaviours_of_every_client() {
         crashing_job_spares_its_batch(&bucket);
         queue_is_counted(&bucket);
         url_opens_the_bucket_in_any_region(&cluster);
+        pipelined_calls_have_their_own_outcomes(&cluster, &bucket);
+        each_incr_counts_once_if_a_pipeline_is_cut(&cluster);
     }
     kill_the_first_node_under_load(&mut cluster, &bucket).await;
     check! {
@@ -123,18 +128,22 @@ async fn the_library_has_the_behaviours_of_every_client() {
 }
 
 async fn kill_the_first_node_under_load(cluster: &mut Cluster, bucket: &Bucket) {
-    let (kill, is_time) = tokio::sync::mpsc::channel(2);
+    let (kill, is_time) = tokio::sync::mpsc::channel(3);
     let calls = bucket.partition("calls");
+    let pipelined = bucket.partition("pipelined");
     let watched = bucket.partition("watched");
     let (killed, is_killed) = tokio::sync::watch::channel(false);
     let half_way = HalfWay { kill, is_killed };
     let both = async {
         tokio::join!(
             calls_survive_a_killed_node(&calls, half_way.clone()),
+            pipelined_calls_survive_a_killed_node(&pipelined, half_way.clone()),
             watch_survives_a_killed_node(&watched, bucket, half_way.clone()),
             async {
                 let mut is_time = is_time;
-                is_time.recv().await.and(is_time.recv().await).unwrap();
+                for _ in 0..3 {
+                    is_time.recv().await.unwrap();
+                }
                 cluster.kill(0);
                 killed.send_replace(true);
             },
@@ -146,12 +155,27 @@ async fn kill_the_first_node_under_load(cluster: &mut Cluster, bucket: &Bucket) 
 /// The cluster's bucket, for a new client of these endpoints.
 fn bucket_at(cluster: &Cluster, endpoints: &str) -> Bucket {
     let key = &cluster.credentials;
-    K2vClient::new(&key.region, endpoints, &key.key_id, &key.secret)
+    client_builder(&key.region, endpoints, &key.key_id, &key.secret)
+        .build()
         .unwrap()
         .bucket(BUCKET)
 }
 
-/// The first node is killed once both behaviours that span the kill have asked for it.
+fn client_builder(
+    region: &str,
+    endpoints: impl AsRef<str>,
+    key: &str,
+    secret: &str,
+) -> ClientBuilder {
+    let builder = K2vClient::builder(region, endpoints, key, secret);
+    if std::env::var_os("TROUPE_TEST_PIPELINED").is_some() {
+        builder.pipeline_every_call()
+    } else {
+        builder
+    }
+}
+
+/// The first node is killed once all three behaviours that span the kill have asked for it.
 #[derive(Clone)]
 struct HalfWay {
     kill: tokio::sync::mpsc::Sender<()>,
@@ -1057,7 +1081,7 @@ async fn presigned_urls_need_no_credentials(partition: &Partition, bucket: &Buck
 /// The bucket, for a client with temporary credentials.
 fn delegated(bucket: &Bucket, delegation: &Delegation, endpoint: &str) -> Bucket {
     let key = bucket.delegate(delegation).unwrap();
-    let builder = K2vClient::builder(
+    let builder = client_builder(
         "garage",
         endpoint,
         &key.access_key_id,
@@ -1292,7 +1316,7 @@ async fn request_can_be_followed(partition: &Partition, cluster: &Cluster) {
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let key = &cluster.credentials;
     let endpoint = format!("http://{}", cluster.members[1].k2v_addr);
-    let builder = K2vClient::builder(&key.region, endpoint, &key.key_id, &key.secret);
+    let builder = client_builder(&key.region, endpoint, &key.key_id, &key.secret);
     let client = builder.traceparent(|| Some(PARENT.into())).build().unwrap();
     let request = client
         .signed_request(&Call::read_item(BUCKET, "p", "s").unwrap())
@@ -1321,8 +1345,9 @@ async fn errors_have_classes(partition: &Partition, cluster: &Cluster) {
         ErrorClass::InvalidRequest
     );
     let endpoint = format!("http://{}", cluster.members[1].k2v_addr);
-    let stranger =
-        K2vClient::new("garage", endpoint, &cluster.credentials.key_id, "wrong").unwrap();
+    let stranger = client_builder("garage", endpoint, &cluster.credentials.key_id, "wrong")
+        .build()
+        .unwrap();
     assert_eq!(
         class(
             stranger
@@ -1348,7 +1373,7 @@ async fn faults_have_the_listed_outcomes(partition: &Partition, cluster: &Cluste
             .iter()
             .map(async |case| {
                 let builder =
-                    K2vClient::builder(&key.region, &case.endpoints, &key.key_id, &key.secret);
+                    client_builder(&key.region, &case.endpoints, &key.key_id, &key.secret);
                 let client = builder.request_timeout(HOUR).retry(RetryPolicy {
                     deadline: HOUR,
                     ..RetryPolicy::default()
@@ -1403,7 +1428,7 @@ async fn slow_transfer_does_not_time_out(partition: &Partition, cluster: &Cluste
     let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "all:thin+");
     let key = &cluster.credentials;
     let brief = Duration::from_secs(5);
-    let builder = K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret);
+    let builder = client_builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret);
     let client = builder.request_timeout(brief).retry(RetryPolicy {
         deadline: brief,
         ..RetryPolicy::default()
@@ -1592,7 +1617,7 @@ async fn writes_arrive(proxy: &FaultyProxy, count: usize) {
 fn behind_gate(cluster: &Cluster) -> (Bucket, FaultyProxy) {
     let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "gate+");
     let key = &cluster.credentials;
-    let builder = K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret);
+    let builder = client_builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret);
     let bucket = builder
         .request_timeout(HOUR)
         .build()
@@ -1630,7 +1655,7 @@ async fn wrong_address_is_named(partition: &Partition, cluster: &Cluster) {
     let node = cluster.members[1].k2v_addr;
     let key = &cluster.credentials;
     let open = |endpoint: &str| {
-        K2vClient::builder(&key.region, endpoint, &key.key_id, &key.secret)
+        client_builder(&key.region, endpoint, &key.key_id, &key.secret)
             .root_certificates_pem(certificate())
             .retry(RetryPolicy {
                 backoff_base: Duration::ZERO,
@@ -1826,7 +1851,7 @@ async fn update_stops_at_an_unknown_outcome(partition: &Partition, cluster: &Clu
         ..RetryPolicy::default()
     };
     let client =
-        K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret).retry(policy);
+        client_builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret).retry(policy);
     let lossy = client
         .build()
         .unwrap()
@@ -2147,4 +2172,97 @@ async fn watch_survives_a_killed_node(
     partition.set("after", "v").await.unwrap();
     until_seen(&mut watch, &["watched before", "watched after"]).await;
     until_seen(&mut events, &["watched before", "watched after"]).await;
+}
+
+/// Runs calls on one thread, where those that begin together surely share one pipeline.
+fn on_one_thread<T>(calls: impl Future<Output = T>) -> T {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build().unwrap();
+    tokio::task::block_in_place(move || runtime.block_on(calls))
+}
+
+async fn pipelined_calls_have_their_own_outcomes(
+    partition: &Partition,
+    cluster: &Cluster,
+    bucket: &Bucket,
+) {
+    let large = Bytes::from(vec![0; 1 << 20]);
+    let values = [("a", "1".into()), ("large", large.clone())];
+    partition.set_many(values, Expiry::In(HOUR)).await.unwrap();
+    let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "pass");
+    let own = Delegation::read_write(Scope::Prefix(partition.key().into()), HOUR);
+    let user = delegated(bucket, &own, &proxy.endpoint);
+    let items = user.partition(partition.key());
+    let other = user.partition("other");
+
+    let (too_long, denied, taken, found, missing, fetched, sum) = on_one_thread(async {
+        tokio::join!(
+            items.get("k".repeat(1025)),
+            other.get("a"),
+            items.create("a", "2").into_future(),
+            items.get("a"),
+            items.get("missing"),
+            items.get("large"),
+            items.incr("n", i64::MAX).into_future(),
+        )
+    });
+
+    assert_eq!(class(too_long), ErrorClass::InvalidRequest);
+    assert!(denied.as_ref().unwrap_err().request_id().is_some());
+    assert_eq!(class(denied), ErrorClass::Denied);
+    assert_eq!(class(taken), ErrorClass::PreconditionFailed);
+    assert_eq!(found.unwrap(), partition.get("a").await.unwrap());
+    assert_eq!(missing.unwrap(), partition.get("missing").await.unwrap());
+    assert_eq!(fetched.unwrap().value().unwrap(), Some(&large));
+    assert_eq!(sum.unwrap(), i64::MAX);
+    assert_eq!(proxy.pipelines(), 1);
+}
+
+async fn each_incr_counts_once_if_a_pipeline_is_cut(partition: &Partition, cluster: &Cluster) {
+    let proxy = FaultyProxy::start(cluster.members[1].k2v_addr, "pass");
+    let key = &cluster.credentials;
+    let builder = client_builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret);
+    let client = builder.retry(RetryPolicy {
+        backoff_base: Duration::ZERO,
+        ..RetryPolicy::default()
+    });
+    let items = client
+        .build()
+        .unwrap()
+        .bucket(BUCKET)
+        .partition(partition.key());
+
+    let mut repetitions = BTreeSet::new();
+    let mut round = 0;
+    while !repetitions.contains(&0) {
+        // `pipelines.rs` cuts at every byte, which costs less without a cluster.
+        proxy.set_script(&format!("cut-{}", round * 37));
+        round += 1;
+        let before = proxy.writes();
+        let additions = [items.incr("up", 1), items.incr("down", -1)];
+        let sums = on_one_thread(try_join_all(additions.map(IntoFuture::into_future)));
+        assert_eq!(sums.unwrap(), [round, -round]);
+        repetitions.insert(proxy.writes() - before - 2);
+    }
+    assert!(
+        repetitions.is_superset(&[0, 1, 2].into()),
+        "{repetitions:?}"
+    );
+}
+
+async fn pipelined_calls_survive_a_killed_node(partition: &Partition, mut half_way: HalfWay) {
+    let is_killed = half_way.is_killed.clone();
+    let count = async {
+        let mut round = 0;
+        let mut rounds_after = 0;
+        while rounds_after < 3 {
+            round += 1;
+            rounds_after += u32::from(*is_killed.borrow());
+            // Each counter has a step of its own, which shows whose answer a sum is.
+            let add = |step: i64| partition.incr(step.to_string(), step).into_future();
+            let sums = try_join_all((1..=8).map(add)).await.unwrap();
+            assert_eq!(sums, Vec::from_iter((1..=8).map(|step| round * step)));
+        }
+    };
+    tokio::join!(count, half_way.kill());
 }

@@ -52,6 +52,13 @@ impl FaultyProxy {
             .unwrap()
     }
 
+    /// How many pipelines have arrived.
+    pub(crate) fn pipelines(&self) -> usize {
+        control(&format!("/pipelines/{}", self.port()), "")
+            .parse()
+            .unwrap()
+    }
+
     fn port(&self) -> &str {
         self.endpoint.rsplit(':').next().unwrap()
     }

@@ -1,6 +1,8 @@
 //! The page "Coming from Garage", with the real Garage: there and back.
 
 use crate::program::Program;
+use futures_util::future::{join_all, try_join_all};
+use k2v_client::{Error, K2vClient};
 use troupe_harness::admin::{OWNER, READ, WRITE};
 use troupe_harness::{Garage, Node, program};
 
@@ -94,4 +96,27 @@ fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
     );
     assert_eq!(old.ok("ls s -o raw").text(), "z\n");
     assert_eq!([old.run("rm s z").code, old.run("rm s z").code], [0, 3]);
+
+    let endpoint = format!("http://{}", garage.k2v_addr);
+    let client = || K2vClient::new("garage", &endpoint, &key.key_id, &key.secret).unwrap();
+    concurrent_calls_go_on_without_pipelines(client);
+}
+
+/// Each new client begins with a pipeline, which Garage must refuse without an effect.
+#[tokio::main(flavor = "current_thread")]
+async fn concurrent_calls_go_on_without_pipelines(client: impl Fn() -> K2vClient) {
+    let items = client().bucket("mail").partition("t");
+    for outcome in join_all(["a", "b"].map(|sk| items.set(sk, "1").into_future())).await {
+        assert!(matches!(outcome, Err(Error::Unsupported)), "{outcome:?}");
+    }
+
+    let bucket = client().bucket("mail");
+    let read = try_join_all(["p", "r"].map(|pk| bucket.read_item(pk, "a"))).await;
+    for (item, value) in read.unwrap().iter().zip(["3", "1"]) {
+        assert_eq!(item.value().unwrap().unwrap(), value);
+    }
+    assert!(matches!(
+        bucket.read_item("t", "a").await,
+        Err(Error::NoSuchKey(_))
+    ));
 }

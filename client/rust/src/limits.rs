@@ -39,9 +39,9 @@ pub const CALLS_MAX: usize = 100;
 /// How many calls share a request: the most that a node accepts. Further ones go into another.
 pub const PIPELINE_ENTRIES_MAX: usize = 64;
 
-/// The size of those calls together: half of what a node accepts, and far below the usual limit of
+/// The size of those calls together: about half of what a node accepts, and far below the usual limit of
 /// a proxy. Further ones go into another request.
-pub const PIPELINE_BYTES_MAX: usize = 64 << 10;
+pub const PIPELINE_BYTES_MAX: usize = 60 << 10;
 
 /// A larger call travels alone, so that it holds up no small one.
 pub const PIPELINE_ENTRY_BYTES_MAX: usize = 8 << 10;

@@ -11,6 +11,7 @@ mod faults;
 mod guide;
 mod keys;
 mod listings;
+mod pipelines;
 mod scripted;
 mod server;
 mod tls;

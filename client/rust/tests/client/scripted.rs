@@ -202,6 +202,7 @@ struct Options {
     deadline: f64,
     lease: f64,
     max_attempts: Option<u32>,
+    pipelining: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -285,6 +286,7 @@ async fn run_trial(nodes: &Nodes, Plan { tasks, options }: Plan) {
     let http = Client::builder(TokioExecutor::new()).build(nodes.clone());
     let client = K2vClient::builder("garage", endpoints.join(","), "id", "secret")
         .adopt_region()
+        .pipelining(options.pipelining.unwrap_or(true))
         .http_client(HttpClient::from_hyper(http))
         .retry(RetryPolicy {
             deadline: Duration::from_secs_f64(options.deadline),

@@ -79,7 +79,7 @@ class Client:
 
     def __init__(self, name: str):
         self.name = name
-        self.pipelines = name in ("asyncio", "JavaScript")
+        self.pipelines = name != "blocking"
         self.trials = 0
         self.last: Trial | None = None
         self._receive()
