@@ -322,11 +322,11 @@ fn a_runtime_that_stands_still_or_ends_strands_no_call_on_another() {
         let node = lasting.block_on(Node::start());
         let bucket = node.bucket();
         let ending = runtime(tasks);
-        let calls = {
-            let _entered = ending.enter();
-            ["x", "y"].map(|sk| get(&bucket, sk))
-        };
-        ending.block_on(tokio::task::yield_now());
+        let calls = ending.block_on(async {
+            let calls = ["x", "y"].map(|sk| get(&bucket, sk));
+            tokio::task::yield_now().await;
+            calls
+        });
 
         lasting.block_on(check(&node, &bucket));
         drop(ending);
