@@ -3,6 +3,7 @@
 //! partition.
 //!
 //! With `TROUPE_TEST_PIPELINED`, even a lone call travels in a pipeline, if it may.
+//! `TROUPE_TEST_ONLY=lock|queue` selects behaviours by parts of their names. The kill always runs.
 
 use crate::faulty_proxy::{FaultyProxy, certificate, fault_cases};
 use bytes::Bytes;
@@ -39,9 +40,11 @@ async fn the_library_has_the_behaviours_of_every_client() {
     let bucket = bucket_at(&cluster, &endpoints.join(","));
     macro_rules! check {
         ($($behaviour:ident($($argument:expr),*);)*) => {$(
-            println!("{}", stringify!($behaviour));
-            let partition = bucket.partition(stringify!($behaviour));
-            tokio::time::timeout(TIMEOUT, $behaviour(&partition, $($argument),*)).await.unwrap();
+            if is_selected(stringify!($behaviour)) {
+                println!("{}", stringify!($behaviour));
+                let partition = bucket.partition(stringify!($behaviour));
+                tokio::time::timeout(TIMEOUT, $behaviour(&partition, $($argument),*)).await.unwrap();
+            }
         )*};
     }
     check! {
@@ -125,6 +128,11 @@ async fn the_library_has_the_behaviours_of_every_client() {
         lost_answer_is_repeated_only_if_safe(&cluster);
         update_stops_at_an_unknown_outcome(&cluster);
     }
+}
+
+fn is_selected(behaviour: &str) -> bool {
+    let only = std::env::var("TROUPE_TEST_ONLY").unwrap_or_default();
+    only.split('|').any(|part| behaviour.contains(part))
 }
 
 async fn kill_the_first_node_under_load(cluster: &mut Cluster, bucket: &Bucket) {
