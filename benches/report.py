@@ -111,7 +111,7 @@ class Section:
         output = "".join(f"garage {package.name.split('-')[1]}\n" for package in packages) + output
         peers = {"Garage": r"(?m)^garage (\S+)", "etcd": r"etcd Version: (\S+)", "Redis": r"Redis server v=(\S+)"}
         versions = [f"{name} {found[1]}" for name, pattern in peers.items() if (found := re.search(pattern, output))]
-        generator = "test" if "debug" in self.options.benchmarks["gateway"].parts else "optimised"
+        generator = self.generator_build()
         return [f"{datetime.date.today()}: {', '.join(versions)}; {generator} build of the load generator.\n{disk}. {ready}"]
 
     def one(self):
@@ -123,11 +123,14 @@ class Section:
     def clients(self):
         other = self.options.against_clients
         against = f"--against-clients {shlex.quote(str(other))}" if other else ""
-        rates = table(self.gateway(f"--no-disk-probe --only clients {against}", rounds=5, span=1), "one process")
+        application = f"--application {shlex.quote(str(self.options.application))}"
+        rates = table(self.gateway(f"--no-disk-probe --only clients {application} {against}", rounds=5, span=1), "one process")
         if other:
             print(rates.only(*(title for title in rates.head if re.search("Troupe|other build", title))), end="\n\n")
         fetch = ["fetch /s", "fetch µs", "µs ÷ fetch"]
-        return [rates.only("Troupe /s", "Troupe µs", "Redis /s", "Redis µs", "rate ÷ Redis", *fetch)]
+        builds = f"The application in Rust has the profile `{self.options.application.parent.name}`."
+        builds += f" The pages are requested by the {self.generator_build()} build of the load generator."
+        return [rates.only("Troupe /s", "Troupe µs", "Redis /s", "Redis µs", "rate ÷ Redis", *fetch), builds]
 
     def sites(self):
         return [table(self.gateway("--no-disk-probe --only sites --others", rounds=2, rest=35), "round trips")]
@@ -190,6 +193,9 @@ class Section:
         pipelined.rows = [row for row in pipelined.rows if row[1]]
         return [plain, pipelined]
 
+    def generator_build(self):
+        return "test" if "debug" in self.options.benchmarks["gateway"].parts else "optimised"
+
     def size(self, name):
         return SIZES[name][self.options.smallest]
 
@@ -236,6 +242,7 @@ def parse_options():
         metavar="FOLDER",
         help="`clients` also measures the wheel and the tarball in this folder; that table is only printed",
     )
+    parser.add_argument("--application", type=Path, help="`clients` measures this `bench-application`, instead of building one")
     parser.add_argument("--smallest", action="store_true", help="a trial: its pages and its plot go to target/report")
     options = parser.parse_args()
     for name in options.sections:
@@ -249,6 +256,8 @@ def parse_options():
         options.benchmarks = {name: newest(options.benchmarks, name) for name in needed}
     else:
         options.benchmarks = build_benchmarks()
+    if "clients" in (options.sections or PAGES):
+        options.application = (options.application or build_application()).resolve()
     return options
 
 
@@ -262,6 +271,13 @@ def build_benchmarks():
     command = "cargo bench --locked --workspace --no-run --bench gateway --bench scale --message-format json-render-diagnostics"
     messages = subprocess.run(command.split(), cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout.splitlines()
     return {one["target"]["name"]: Path(one["executable"]) for one in map(json.loads, messages) if one.get("executable")}
+
+
+def build_application():
+    """The Rust client in a program of its own, compiled as its users compile theirs."""
+    command = "cargo build --locked --profile application --package troupe-bench-application"
+    subprocess.run(command.split(), cwd=ROOT, check=True)
+    return BUILT / "application/bench-application"
 
 
 def newest(folder, name):

@@ -131,13 +131,14 @@ benchmarks() {
     local gateway=(cargo test --workspace --bench gateway -- --seconds 0.05 --rounds 1 --rest 0.1 --partitions 10 --no-disk-probe)
     program
     cargo test --workspace --no-run --bench gateway --bench committer --bench neighbours --bench scale
+    cargo build --workspace --bin bench-application
     # The benchmark installs etcd, Redis and PostgreSQL itself, with apt.
     provide iproute2 || true
     provide_conda garage || true
     # These clients stand for older ones. Without them, the benchmark cannot package its own either, and says so.
     { provide nodejs npm && client/package.sh "$scratch/older" python javascript; } || true
     benches/report.py --smallest --program "$programs/troupe" --benchmarks "$built/debug/deps" \
-        --against-clients "$scratch/older" | tee "$scratch/report"
+        --application "$built/debug/bench-application" --against-clients "$scratch/older" | tee "$scratch/report"
     while IFS= read -r why; do
         skip "the benchmark of ${why%%: *}" "${why#*: }"
     done < <(sed -n 's/^skipped: //p' "$scratch/report" | sort -u)

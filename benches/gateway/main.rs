@@ -95,6 +95,9 @@ struct Options {
     /// In `clients`, also measure the wheel and the tarball in this folder
     #[arg(long, value_name = "FOLDER")]
     against_clients: Option<PathBuf>,
+    /// In `clients`, the application in Rust: a build of the package `troupe-bench-application`
+    #[arg(long, value_name = "PATH")]
+    application: Option<PathBuf>,
     /// Also measure `read` and `set` in pipelines of each of these lengths, on every Troupe and on
     /// Redis; at most 64 calls are under way, as without pipelines
     #[arg(long, value_name = "CALLS", value_delimiter = ',')]
@@ -182,9 +185,6 @@ struct Options {
     /// Be the bare server, and write its port here
     #[arg(long, value_name = "FILE", hide = true)]
     bare_server: Option<PathBuf>,
-    /// Be the application of `clients` in Rust, with these arguments
-    #[arg(long, num_args = 3, hide = true)]
-    application: Option<Vec<String>>,
     /// Cargo passes this to every benchmark
     #[arg(long = "bench", hide = true)]
     _is_benchmark: bool,
@@ -307,9 +307,6 @@ fn main() {
     let options = Options::parse();
     if let Some(port_file) = &options.bare_server {
         return bare::serve(port_file);
-    }
-    if let Some(arguments) = &options.application {
-        return clients::rust::serve(arguments).expect("the application runs");
     }
     // The folder outlives every server, also when a panic unwinds.
     let folder = tempfile::tempdir().expect("a temporary folder").keep();

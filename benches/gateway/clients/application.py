@@ -7,6 +7,7 @@ import time
 
 import redis
 import redis.asyncio
+import redis.utils
 from troupe_k2v import AsyncBucket, Bucket
 
 VALUE = b"v" * 256
@@ -31,6 +32,7 @@ class Troupe:
 
 class Redis:
     def __init__(self):
+        assert redis.utils.HIREDIS_AVAILABLE
         self.redis = (redis.asyncio if IS_ASYNC else redis).from_url(os.environ["REDIS_URL"])
 
     def get(self, pk, sk):

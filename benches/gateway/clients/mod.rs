@@ -12,7 +12,6 @@
 //! It goes through the items in turn, and exits if a call fails or reads another value.
 
 mod packages;
-pub(crate) mod rust;
 
 use crate::load::{Load, Order, median, send_all};
 use crate::node::{self, Node};
@@ -25,7 +24,7 @@ use std::path::Path;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::str::FromStr;
 use std::time::Instant;
-use troupe_harness::{Home, Process};
+use troupe_harness::{Home, Process, unconfigured};
 
 /// The name for `--only`.
 pub(crate) const NAME: &str = "clients";
@@ -41,6 +40,7 @@ enum Runtime {
     Asyncio,
     Python,
     Rust,
+    RustOnTwoThreads,
 }
 
 /// A row of the table. Calls come this many at a time.
@@ -74,6 +74,9 @@ struct Sample {
 
 /// Prints a table with a row for each task of each runtime.
 pub(crate) fn print(options: &Options, folder: &Path) {
+    let Some(in_rust) = &options.application else {
+        return println!("skipped: the clients: name the one in Rust with `--application`\n");
+    };
     if !debian::provide(redis::PACKAGE, redis::PROGRAM) {
         return;
     }
@@ -91,7 +94,11 @@ pub(crate) fn print(options: &Options, folder: &Path) {
     print_head();
     for runtime in Runtime::ALL {
         let start = |name, client, installed: &Path| {
-            Application::start(name, runtime.command(installed).arg(client), &stores)
+            Application::start(
+                name,
+                runtime.command(installed, in_rust).arg(client),
+                &stores,
+            )
         };
         let mut applications = vec![
             start("Troupe", "troupe", &own),
@@ -100,7 +107,7 @@ pub(crate) fn print(options: &Options, folder: &Path) {
         if runtime == Runtime::NodeJs {
             applications.push(start("fetch", "fetch", &own));
         }
-        if runtime != Runtime::Rust && options.against_clients.is_some() {
+        if runtime.is_packaged() && options.against_clients.is_some() {
             applications.push(start(OTHER_BUILD, "troupe", &other));
         }
 
@@ -195,11 +202,12 @@ fn key(item: usize, partitions: usize) -> Key {
 }
 
 impl Runtime {
-    const ALL: [Runtime; 4] = [
+    const ALL: [Runtime; 5] = [
         Runtime::NodeJs,
         Runtime::Asyncio,
         Runtime::Python,
         Runtime::Rust,
+        Runtime::RustOnTwoThreads,
     ];
 
     fn name(self) -> &'static str {
@@ -208,7 +216,13 @@ impl Runtime {
             Runtime::Asyncio => "asyncio",
             Runtime::Python => "Python",
             Runtime::Rust => "Rust",
+            Runtime::RustOnTwoThreads => "Rust on two threads",
         }
+    }
+
+    /// Whether its client is installed from the files of a release.
+    fn is_packaged(self) -> bool {
+        matches!(self, Runtime::NodeJs | Runtime::Asyncio | Runtime::Python)
     }
 
     fn tasks(self) -> &'static [Task] {
@@ -219,15 +233,22 @@ impl Runtime {
                 &[Get(CONNECTIONS), Set(CONNECTIONS), Get(1), Set(1)]
             }
             Runtime::Python => &[Get(1), Set(1)],
+            Runtime::RustOnTwoThreads => &[Get(CONNECTIONS), Set(CONNECTIONS)],
         }
     }
 
-    fn command(self, installed: &Path) -> Command {
+    fn command(self, installed: &Path, in_rust: &Path) -> Command {
+        let rust = |threads| {
+            let mut command = unconfigured(in_rust);
+            command.arg(threads);
+            command
+        };
         match self {
             Runtime::NodeJs => packages::node(installed),
             Runtime::Asyncio => packages::python(installed, "asyncio"),
             Runtime::Python => packages::python(installed, "blocking"),
-            Runtime::Rust => rust::command(),
+            Runtime::Rust => rust("1"),
+            Runtime::RustOnTwoThreads => rust("2"),
         }
     }
 }

@@ -8,7 +8,8 @@ use troupe_harness::unconfigured;
 
 const PACKAGE_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/client/package.sh");
 const APPLICATIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/gateway/clients");
-const REDIS_PY: &str = "redis==8.2.1";
+/// With its parser in C, as its users who care for speed install it.
+const REDIS_PY: &str = "redis[hiredis]==8.2.1";
 const DEBIAN_MODULES: &str = "/usr/share/nodejs";
 
 /// Packages the clients of this checkout, and installs them into `folder`.
