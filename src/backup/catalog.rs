@@ -100,8 +100,6 @@ impl Catalog {
 
     /// Takes from the keys what they have lost by the time of a `later` catalog.
     pub(crate) fn restrict_keys(&mut self, later: &Catalog) {
-        self.issued_ahead_ms = self.issued_ahead_ms.max(later.issued_ahead_ms);
-
         let later: BTreeMap<&str, &KeyEntry> = later
             .keys
             .iter()

@@ -123,7 +123,7 @@ impl ContinuousBackup {
             id,
             &repository,
             Some(service.node),
-            options,
+            options.rights(),
         )
         .await?;
         self.stand_by(&repository).await?;

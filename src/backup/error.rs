@@ -106,6 +106,11 @@ pub enum BackupError {
     #[error("the backup is encrypted: name the file of its private key with --identity")]
     NoIdentity,
     #[error(
+        "this backup is not encrypted but later ones are, so the restore cannot learn which access they have revoked: \
+         restore a bucket with --into, or add --revive-access and revoke that access again"
+    )]
+    RevocationsEncrypted,
+    #[error(
         "the repository's newest backup is encrypted, and this one would not be: give the public key, with --recipient or \
          as `recipient` in [backup]"
     )]

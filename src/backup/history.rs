@@ -5,14 +5,13 @@
 //! only the notes from before it was made, and so has a cluster that was set back. A manifest whose
 //! note it lacks is therefore of another history.
 
-use crate::capture::BackupOptions;
 use crate::cluster::Cluster;
 use crate::cluster::request::Request;
 use crate::error::BackupError;
 use crate::limits::{HISTORY_BACKUPS_MAX, HISTORY_SPAN};
 use crate::record::encode;
 use crate::repository::Repository;
-use crate::repository::claim::ClaimRights;
+use crate::repository::claim::{ClaimRights, Marker};
 use crate::repository::names::{Manifest, ManifestBody, Name, RunId};
 use futures_util::{StreamExt, TryStreamExt};
 use sha2::{Digest, Sha256};
@@ -20,16 +19,18 @@ use std::collections::BTreeSet;
 use std::future::ready;
 use troupe_base::ids::{ClusterId, NodeId};
 
-/// [Claims](Repository::claim) a repository for the commands, or also for a node's continuous
+/// [Claims](Repository::check_claim) a repository for the commands, or also for a node's continuous
 /// backup. The cluster notes the location, and from then on an empty one is a disk that is not
-/// mounted, unless the `options` ask for a new repository.
+/// mounted, unless the `rights` allow a new repository.
+///
+/// All checks come before the first write, so a refusal leaves nothing but the mark of a fork.
 pub(crate) async fn claim(
     cluster: Cluster<'_>,
     id: ClusterId,
     repository: &Repository,
     shipper: Option<NodeId>,
-    options: &BackupOptions,
-) -> Result<(), BackupError> {
+    rights: ClaimRights,
+) -> Result<Marker, BackupError> {
     let note_of = |user: Option<NodeId>| {
         let digest = Sha256::digest(encode(&(id, user, repository.location.absolute())));
         RunId(u64::from_be_bytes(std::array::from_fn(|at| digest[at])))
@@ -38,11 +39,15 @@ pub(crate) async fn claim(
     let noted: Option<u64> = cluster.ask(Request::Noted(note_of(shipper))).await?;
     let is_unused = noted == Some(0);
     let rights = ClaimRights {
-        may_begin: is_unused || options.is_repository_new,
-        may_change_key: options.is_key_new,
+        may_begin: is_unused || rights.may_begin,
+        ..rights
     };
-    repository.claim(id, rights).await?;
+    let marker = repository.check_claim(id, rights).await?;
+    check(cluster, repository).await?;
 
+    if marker == Marker::Lacking {
+        repository.mark().await?;
+    }
     if is_unused {
         // The backup goes on even if the note is not stored: a cluster whose disks fail needs it
         // most.
@@ -55,11 +60,12 @@ pub(crate) async fn claim(
                 .await?;
         }
     }
-    Ok(())
+    Ok(marker)
 }
 
 /// Fails if the repository's last backups include one of another history, and then marks the
-/// repository for restores. Returns the newest backup.
+/// repository for restores. Backups with another key count too, or a new key would hide them.
+/// Returns the newest backup.
 pub(crate) async fn check(
     cluster: Cluster<'_>,
     repository: &Repository,
@@ -84,19 +90,26 @@ pub(crate) async fn check(
         if known_runs.contains(&manifest.run) {
             continue;
         }
-        let Some(body) = repository.get_if_intact(Name::Manifest(manifest)).await? else {
+        let Some(body) = repository.body_of_any_key(manifest).await? else {
             continue;
         };
         known_runs.insert(manifest.run);
 
         if is_unknown(cluster, manifest, &body).await? {
-            if !repository.has(Name::Fork).await? {
-                repository.put(Name::Fork, &()).await?;
+            if let Err(error) = mark_fork(repository).await {
+                log::warn!("restores will not warn of the copy: {error}");
             }
             return Err(BackupError::Diverged(repository.location.to_string()));
         }
     }
     Ok(newest)
+}
+
+async fn mark_fork(repository: &Repository) -> Result<(), BackupError> {
+    if !repository.has(Name::Fork).await? {
+        repository.put(Name::Fork, &()).await?;
+    }
+    Ok(())
 }
 
 /// Whether the cluster certainly lacks the note that a manifest names, and any later one of its

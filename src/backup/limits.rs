@@ -80,7 +80,7 @@ pub(crate) const SETBACKS_MAX: u32 = 8;
 pub(crate) const RESCAN_BYTES_MIN: u64 = if cfg!(test) { 4 << 10 } else { 256 << 20 };
 
 /// A bucket is scanned again when so many runs have added to its changes.
-pub(crate) const INHERITED_RUNS_MAX: usize = 1000;
+pub(crate) const INHERITED_RUNS_MAX: usize = if cfg!(test) { 6 } else { 1000 };
 
 /// Objects of changes that a backup may need for one bucket: half a year at the shortest interval.
 /// More count as damage.

@@ -22,6 +22,7 @@ use super::limits::{
 };
 use super::meter::Meter;
 use super::record::BackupTime;
+use super::repository::claim::{ClaimRights, Marker};
 use super::repository::lease::{Leases, Purpose};
 use super::repository::names::{
     Backup, BucketBackup, Contents, Followed, Manifest, ManifestBody, Name, Scan,
@@ -58,6 +59,15 @@ pub struct BackupOptions {
     pub is_key_new: bool,
 }
 
+impl BackupOptions {
+    pub(crate) fn rights(&self) -> ClaimRights {
+        ClaimRights {
+            may_begin: self.is_repository_new,
+            may_change_key: self.is_key_new,
+        }
+    }
+}
+
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CreatedBackup {
@@ -79,7 +89,7 @@ pub struct CreatedBackup {
 /// Takes one backup.
 ///
 /// # Errors
-/// [`BackupError`]. The repository then has no new backup, and the next one reuses what was
+/// [`BackupError`]. The repository then keeps its key, and the next backup reuses what was
 /// uploaded.
 pub fn create<'a>(
     cluster: Cluster<'a>,
@@ -95,8 +105,7 @@ pub fn create<'a>(
         } = cluster.describe(false).await?;
         // An unknown bucket is refused before the repository is touched.
         selected(&catalog, options)?;
-        history::claim(cluster, id, repository, None, options).await?;
-        history::check(cluster, repository).await?;
+        let marker = history::claim(cluster, id, repository, None, options.rights()).await?;
 
         let leases = Leases::new(repository);
         let run = BackupRun {
@@ -108,9 +117,14 @@ pub fn create<'a>(
             interval: Duration::ZERO,
             shipper: None,
         };
-        leases
+        let backup = leases
             .keep_during(run.capture(&mut ControlFlow::Break))
-            .await
+            .await?;
+
+        if marker == Marker::OfOldKey {
+            repository.mark().await?;
+        }
+        Ok(backup)
     })
 }
 

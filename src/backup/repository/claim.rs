@@ -22,14 +22,23 @@ pub(crate) struct ClaimRights {
     pub(crate) may_change_key: bool,
 }
 
+/// What the object `repository` lacks after a claim was accepted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Marker {
+    Current,
+    /// It is lost, or the repository gets its first key. It is written before the backup.
+    Lacking,
+    /// It shows the old key. It is written after the backup, so one that fails locks nobody out.
+    OfOldKey,
+}
+
 impl Repository {
-    /// Checks that `cluster` may add backups with this recipient. Writes the object `repository` if
-    /// that is lost, or if the key is new.
-    pub(crate) async fn claim(
+    /// Checks that `cluster` may add backups with this recipient. It writes no object.
+    pub(crate) async fn check_claim(
         &self,
         cluster: ClusterId,
         rights: ClaimRights,
-    ) -> Result<(), BackupError> {
+    ) -> Result<Marker, BackupError> {
         self.location.prepare(rights.may_begin)?;
         self.cluster.set(Some(cluster));
 
@@ -59,21 +68,26 @@ impl Repository {
             return Err(BackupError::OtherKey(location));
         }
 
-        let is_key_new = self.recipient.is_some() && key != KeyUsed::Own;
-        if !is_marked || is_key_new {
-            self.put(Name::Repository, &()).await?;
-        }
-        Ok(())
+        let is_encrypted = self.recipient.is_some();
+        Ok(match key {
+            _ if !is_marked => Marker::Lacking,
+            KeyUsed::None if is_encrypted => Marker::Lacking,
+            KeyUsed::Other if is_encrypted => Marker::OfOldKey,
+            _ => Marker::Current,
+        })
+    }
+
+    /// Writes the object `repository`, with the cluster and the key of the claim.
+    pub(crate) async fn mark(&self) -> Result<(), BackupError> {
+        self.put(Name::Repository, &()).await
     }
 
     /// A forgotten option must not put plain items beside encrypted ones.
     async fn check_plain(&self) -> Result<(), BackupError> {
-        if let Some(newest) = self.manifests().try_next().await?
-            && intact(self.contents(newest).await)?.is_some_and(|contents| contents.is_encrypted)
-        {
-            return Err(BackupError::WouldBePlain);
+        match self.origin_of_backups().await? {
+            Some(newest) if newest.key != KeyUsed::None => Err(BackupError::WouldBePlain),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// The origin of the newest manifest that is intact.

@@ -17,7 +17,7 @@ use futures_util::future::try_join_all;
 use futures_util::stream::LocalBoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use location::RepositoryLocation;
-use names::{Backup, Baseline, Contents, Manifest, Name, RunId};
+use names::{Backup, Baseline, Contents, Manifest, ManifestBody, Name, RunId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::Cell;
@@ -201,6 +201,21 @@ impl Repository {
         name: Name,
     ) -> Result<Option<T>, BackupError> {
         intact(self.get(name).await)
+    }
+
+    /// The body of a manifest that this cluster or a copy of it has written, whatever key was in
+    /// use. It may be forged, so it can only be a reason to refuse. `None` if it is not intact.
+    pub(crate) async fn body_of_any_key(
+        &self,
+        manifest: Manifest,
+    ) -> Result<Option<ManifestBody>, BackupError> {
+        let name = Name::Manifest(manifest);
+        let object = self.download(name).await;
+        match object.and_then(|object| self.unpack_of_any_key(name, &object)) {
+            // No genuine manifest is encrypted.
+            Err(BackupError::NoIdentity) => Ok(None),
+            content => Ok(intact(content)?.and_then(|content| decode(&content))),
+        }
     }
 
     /// Downloads, checks, decrypts and decompresses an object.

@@ -84,8 +84,27 @@ impl Repository {
 
     /// [`BackupError::NoIdentity`] implies that the checksum is right.
     pub(crate) fn unpack(&self, name: Name, object: &[u8]) -> Result<Vec<u8>, BackupError> {
+        self.expand(name, self.authentic_body(name, object)?, object.len())
+    }
+
+    /// Like [`Repository::unpack`], but it accepts the tag of any key, and none. So the content may
+    /// be forged.
+    pub(super) fn unpack_of_any_key(
+        &self,
+        name: Name,
+        object: &[u8],
+    ) -> Result<Vec<u8>, BackupError> {
+        let (origin, body) = self.intact_body(name, object)?;
+        if self.cluster.get() != Some(origin.cluster) {
+            return Err(BackupError::NotAuthentic(name.to_string()));
+        }
+        self.expand(name, body, object.len())
+    }
+
+    /// Decrypts and decompresses the body of an object of `object_bytes`.
+    fn expand(&self, name: Name, body: &[u8], object_bytes: usize) -> Result<Vec<u8>, BackupError> {
         let damaged = || BackupError::Damaged(name.to_string());
-        let compressed: Box<dyn Read> = match self.authentic_body(name, object)? {
+        let compressed: Box<dyn Read> = match body {
             [0, body @ ..] => Box::new(body),
             [1, body @ ..] => Box::new(
                 self.keys
@@ -97,7 +116,7 @@ impl Repository {
             _ => return Err(damaged()),
         };
 
-        let bytes_max = OBJECT_BYTES_MAX.min(object.len().saturating_mul(EXPANSION_MAX) as u64);
+        let bytes_max = OBJECT_BYTES_MAX.min(object_bytes.saturating_mul(EXPANSION_MAX) as u64);
         let mut content = Vec::new();
         let read = zstd::Decoder::new(compressed).and_then(|mut body| {
             body.window_log_max(ZSTD_WINDOW_LOG_MAX)?;

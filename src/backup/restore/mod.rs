@@ -371,6 +371,7 @@ impl<'a> Restore<'a> {
             if !options.revives_access {
                 self.keep_revoked(&mut catalog, backup.manifest).await?;
             }
+            self.learn_issued_ahead().await?;
             let deleted = self.cluster.ask(Request::DeletedKeys).await?;
             self.plan_keys(catalog.keys, &deleted);
             self.plan_grants();
@@ -400,6 +401,22 @@ impl<'a> Restore<'a> {
                 listed,
             });
         }
+        Ok(())
+    }
+
+    /// Temporary credentials from after the chosen backup must be refused too, also if its keys are
+    /// revived.
+    async fn learn_issued_ahead(&mut self) -> Result<(), BackupError> {
+        let Some(newest) = self.repository.newest(PointInTime::END).await? else {
+            return Ok(());
+        };
+        let name = Name::Catalog(newest.run, newest.contents);
+        let catalog = match self.repository.get_if_intact::<Catalog>(name).await {
+            Err(BackupError::NoIdentity) => None,
+            read => read?,
+        };
+        let ahead_ms = catalog.and_then(|catalog| catalog.issued_ahead_ms);
+        self.issued_ahead_ms = self.issued_ahead_ms.max(ahead_ms);
         Ok(())
     }
 
@@ -479,7 +496,11 @@ impl<'a> Restore<'a> {
                     .get::<Catalog>(Name::Catalog(manifest.run, manifest.contents))
                     .await
             };
-            let Some(later) = intact(read.await)? else {
+            let later = match read.await {
+                Err(BackupError::NoIdentity) => return Err(BackupError::RevocationsEncrypted),
+                read => intact(read)?,
+            };
+            let Some(later) = later else {
                 unread.get_or_insert(manifest.time);
                 continue;
             };
@@ -557,13 +578,19 @@ impl<'a> Restore<'a> {
         }
 
         for bucket in &self.present.buckets {
-            let is_target = self
-                .parts
-                .iter()
-                .any(|part| part.target.id() == Some(bucket.id));
-            if is_target {
-                continue;
+            let targets = self.parts.iter().map(|part| part.target.id());
+            match targets.filter(|id| *id == Some(bucket.id)).count() {
+                0 => {}
+                1 => continue,
+                // The keys of each would get the items of the other.
+                _ => {
+                    return Err(BackupError::NotEmpty(format!(
+                        "its bucket `{}` has the id of one bucket of the backup, or its name, and the name of another",
+                        bucket.name()
+                    )));
+                }
             }
+
             let first_partition = self.cluster.partitions(bucket.id, "").try_next().await?;
             if first_partition.is_some() {
                 return Err(BackupError::NotEmpty(format!(

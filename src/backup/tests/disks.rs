@@ -5,7 +5,7 @@
 
 use super::model::key;
 use super::repository::filled;
-use super::world::{MAY_BEGIN, World};
+use super::world::World;
 use crate::repository::claim::ClaimRights;
 use crate::{BackupError, BackupOptions, Cluster, Repository, RepositoryLocation};
 use futures_util::future::join;
@@ -69,7 +69,7 @@ async fn nothing_is_created_where_the_disk_was_and_the_next_run_goes_on() {
         let next_turn =
             Repository::open_or_create(&RepositoryLocation::Folder(disk.clone()), None).unwrap();
         let refused = next_turn
-            .claim(world.cluster.id, ClaimRights::default())
+            .check_claim(world.cluster.id, ClaimRights::default())
             .await;
         assert!(matches!(
             refused,
@@ -199,7 +199,7 @@ async fn no_backup_is_added_to_a_disk_that_lacks_what_it_needs() {
                     Err(BackupError::Missing(_) | BackupError::LeaseLapsed) => noticed += 1,
                     // The copy is older than the repository. The operator begins anew on it.
                     Err(BackupError::Vanished(_)) => {
-                        world.repository.claim(cluster.id, MAY_BEGIN).await.unwrap();
+                        world.claim().await.unwrap();
                     }
                     Err(error) => panic!("seed {seed}: {error}"),
                 }

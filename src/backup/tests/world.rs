@@ -2,7 +2,7 @@
 
 use super::model::{Items, Model};
 use crate::capture::BackupRun;
-use crate::repository::claim::ClaimRights;
+use crate::repository::claim::{ClaimRights, Marker};
 use crate::repository::lease::{Leases, Purpose};
 use crate::repository::storage::Storage;
 use crate::{
@@ -26,7 +26,7 @@ const AUTH_KEY: &str = "93a575a589accf85580b13b658d3e738ef09bf4606649ccb83ebe080
 pub(super) const IDENTITY: &str =
     "AGE-SECRET-KEY-1UMK4CE9KMA8G4X8GA7ZT7QUJ6T4C9KZWWJFTFQYXMSNVFCESPEYQCTKYGJ";
 
-pub(super) const MAY_BEGIN: ClaimRights = ClaimRights {
+const MAY_BEGIN: ClaimRights = ClaimRights {
     may_begin: true,
     may_change_key: false,
 };
@@ -85,6 +85,15 @@ impl World {
         .await
     }
 
+    /// Claims the repository without a look at its history, and begins it if there is none.
+    pub(super) async fn claim(&self) -> Result<(), BackupError> {
+        let claim = self.repository.check_claim(self.cluster.id, MAY_BEGIN);
+        if claim.await? == Marker::Lacking {
+            self.repository.mark().await?;
+        }
+        Ok(())
+    }
+
     /// Takes `count` backups in one run.
     pub(super) async fn ship(&self, mut count: usize) -> Result<CreatedBackup, BackupError> {
         let World {
@@ -94,7 +103,7 @@ impl World {
             ..
         } = self;
         let leases = &Leases::new(&self.repository);
-        self.repository.claim(cluster.id, MAY_BEGIN).await?;
+        self.claim().await?;
         leases.take(Purpose::Ship(NODE)).await?;
         let run = BackupRun {
             cluster: Cluster(cluster),
@@ -207,7 +216,7 @@ pub(super) fn private_keys(text: &str) -> PrivateKeys {
     PrivateKeys::read(file.path()).unwrap()
 }
 
-fn slow(
+pub(super) fn slow(
     store: &Arc<InMemory>,
     keys: Option<PrivateKeys>,
     recipient: Option<Recipient>,
