@@ -19,14 +19,16 @@ use tokio::runtime::Handle;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_base::job::{Pace, Progress, Stop};
-use troupe_base::limits::{AUDIT_STEP_BYTES, DAMAGED_ITEMS_MAX, REPAIR_BYTES_PER_S, SHARD_COUNT};
+use troupe_base::limits::{
+    AUDIT_STEP_BYTES, CHECKPOINT_STEP_ROWS, DAMAGED_ITEMS_MAX, REPAIR_BYTES_PER_S, SHARD_COUNT,
+};
 use troupe_base::lock;
 use troupe_base::{blocking, job, whole_file};
 use troupe_control::Control;
 use troupe_replication::Replicas;
 use troupe_shard::Shards;
 use troupe_store::committer::{CommitterHandle, Owner, PersistError};
-use troupe_store::journalled::NodeStore;
+use troupe_store::journalled::{CheckpointStep, NodeStore};
 use troupe_store::lmdb::CompactionStep;
 use troupe_store::segments::{Segment, SegmentSet};
 use troupe_store::{Snapshot, StoreError, Write};
@@ -149,7 +151,10 @@ impl Repairs {
         // Reports read the progress, and the rest waits for the disk.
         drop(progress);
 
-        if (kind, command) == (RepairKind::Compact, RepairCommand::Cancel) {
+        // The file of a finished compaction has the gaps of all deletions since, so a start
+        // discards it too.
+        let discards_file = matches!(command, RepairCommand::Start | RepairCommand::Cancel);
+        if kind == RepairKind::Compact && discards_file {
             self.0.parts.store.tree().stop_compaction();
         }
         self.0.save(&text);
@@ -316,6 +321,10 @@ impl RepairRun<'_> {
 
     /// Runs one step of the compaction; `None` if it is finished.
     fn compact(&mut self) -> Option<Outcome> {
+        if self.copied == 0 {
+            self.checkpoint();
+        }
+
         let tree = self.shared.parts.store.tree();
         let step = match tree.compact_step() {
             Ok(CompactionStep {
@@ -333,6 +342,27 @@ impl RepairRun<'_> {
         let copied = self.copied.min(used - 1);
         let done = (u128::from(copied) * SHARD_COUNT as u128 / u128::from(used)) as usize;
         Some(Ok(self.spend(step.bytes).map_continue(|()| done)))
+    }
+
+    /// Brings the writes so far into the tree. A compaction copies only the tree, so it would keep
+    /// the space of the items whose deletion is still in the journal.
+    fn checkpoint(&self) {
+        let store = &self.shared.parts.store;
+
+        // One checkpoint may be under way, and the next takes the rest. A busy store is never idle.
+        let mut finished = 0;
+        while finished < 2 && self.is_wanted() {
+            match store.checkpoint_step(*CHECKPOINT_STEP_ROWS.end()) {
+                Ok(CheckpointStep::Partial) => {}
+                Ok(CheckpointStep::Finished) => finished += 1,
+                Ok(CheckpointStep::Idle) => return,
+                // A tree that is full needs its compaction most.
+                Err(error) => {
+                    log::warn!("the compaction will not free the latest deletions: {error}");
+                    return;
+                }
+            }
+        }
     }
 
     fn shard(&mut self, kind: RepairKind, shard: ShardIndex) -> Outcome {

@@ -124,8 +124,6 @@ fn a_wait_for_a_compaction_fails_if_that_is_cancelled_or_paused() {
     node.client()
         .put("pk", "sk", None, vec![7; 1 << 16])
         .expect(204);
-    // The stop moves the item from the journal into the file that is compacted.
-    let node = Node::dev_in(node.stop(), &[]);
     let cli = &node.cli;
     cli.run(&["worker", "set", "repair-bytes-per-second", "1"]);
 
@@ -142,15 +140,12 @@ fn a_wait_for_a_compaction_fails_if_that_is_cancelled_or_paused() {
 
 #[test]
 #[ignore = "slow: run `.ci/run`"]
-fn a_compacted_store_is_shorter_after_a_restart_and_holds_the_same() {
+fn a_compaction_right_after_deletions_frees_their_space_and_keeps_the_rest() {
     let node = Node::dev();
     let client = node.client();
     let keys: Vec<String> = (0..40).map(|number| format!("{number:02}")).collect();
     for key in &keys {
-        let item = client.write("pk", key, None, vec![7; 1 << 19]);
-        if key != "07" {
-            client.delete("pk", key, Some(&item.token)).expect(204);
-        }
+        client.write("pk", key, None, vec![7; 1 << 19]);
     }
     let home = node.stop();
     let length = |home: &Home| {
@@ -160,6 +155,15 @@ fn a_compacted_store_is_shorter_after_a_restart_and_holds_the_same() {
     };
     let before = length(&home);
     let node = Node::dev_in(home, &[]);
+
+    // The next compaction must not pass this one's file off as its own.
+    node.cli.run(&["repair", "compact", "--wait"]);
+    // These deletions are only in the journal when it begins.
+    let client = node.client();
+    for key in keys.iter().filter(|key| *key != "07") {
+        let token = client.read("pk", key).token;
+        client.delete("pk", key, Some(&token)).expect(204);
+    }
     let said = node.cli.run(&["repair", "compact", "--wait"]);
     assert!(said.contains("after the node's next stop"), "{said}");
     node.client().put("pk", "late", None, "value").expect(204);
