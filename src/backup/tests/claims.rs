@@ -2,6 +2,7 @@
 
 use super::repository::filled;
 use super::world::{IDENTITY, World, private_keys, recipient};
+use crate::cluster::request::Request;
 use crate::{BackupError, Recipient, Repository, RepositoryLocation};
 use age::secrecy::ExposeSecret;
 use std::fs;
@@ -39,6 +40,18 @@ async fn the_key_of_a_repository_changes_only_when_that_is_asked_for() {
     let refused = create(&mut world, &folder, new.clone()).await;
     assert!(matches!(refused, Err(BackupError::OtherKey(_))));
     assert!(matches!(world.ship(1).await, Err(BackupError::OtherKey(_))));
+
+    // A change that fails after its claim leaves the old key in force.
+    world.options.is_key_new = true;
+    world.cluster.intercept(|request, answer| match request {
+        Request::Changes { .. } => Err(BackupError::Protocol),
+        _ => Ok(answer),
+    });
+    let failed = create(&mut world, &folder, new.clone()).await;
+    assert!(matches!(failed, Err(BackupError::Protocol)));
+    world.cluster.intercept(|_, answer| Ok(answer));
+    world.options.is_key_new = false;
+    create(&mut world, &folder, old.clone()).await.unwrap();
 
     world.options.is_key_new = true;
     create(&mut world, &folder, new.clone()).await.unwrap();

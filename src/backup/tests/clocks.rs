@@ -2,7 +2,7 @@
 
 use super::model::{Model, key};
 use super::world::World;
-use crate::catalog::{Catalog, GrantEntry, KeyEntry};
+use crate::catalog::KeyEntry;
 use crate::repository::names::{Manifest, Name};
 use crate::repository::order::PointInTime;
 use crate::{
@@ -13,7 +13,7 @@ use object_store::ObjectStoreExt;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::{WallMs, simulate_clocks};
-use troupe_control::{Limits, Permissions};
+use troupe_control::Limits;
 
 /// In hours, as all times here.
 const DAY: i64 = 24;
@@ -157,44 +157,6 @@ async fn the_plan_warns_of_a_later_backup_whose_revocations_cannot_be_read() {
     assert_eq!(report.keys, ["kept"]);
     let warning = format!("The backup of {} cannot be read", last.time);
     assert!(report.warnings.concat().contains(&warning), "{report:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_backup_of_another_bucket_shows_withdrawn_access_but_no_secrets() {
-    let mut world = World::new(1);
-    world
-        .cluster
-        .keys
-        .replace(["denied", "deleted"].map(access_key).into());
-    world.cluster.grants.replace(vec![GrantEntry {
-        key: "denied".to_owned(),
-        permissions: Permissions {
-            read: true,
-            write: false,
-            owner: false,
-        },
-        read_prefix: None,
-        write_prefix: None,
-    }]);
-    write(&world, 1);
-    let before = world.create().await.unwrap().time;
-
-    world.cluster.keys.borrow_mut().pop();
-    world.cluster.grants.borrow_mut().clear();
-    world.cluster.has_twin.set(true);
-    world.options.buckets = vec!["twin".to_owned()];
-    write(&world, 2);
-    world.create().await.unwrap();
-
-    let report = planned(&world, before).await;
-    assert_eq!(report.keys, ["denied"]);
-    assert!(report.warnings.concat().contains("denied has lost access"));
-    assert_eq!(restored(&world, None).await, 1);
-
-    let partial = newest(&world).await;
-    let name = Name::Catalog(partial.run, partial.contents);
-    let catalog: Catalog = world.repository.get(name).await.unwrap();
-    assert_eq!(catalog.keys[0].secret, None);
 }
 
 #[tokio::test(start_paused = true)]

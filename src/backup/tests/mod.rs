@@ -1,4 +1,4 @@
-//! Backups of a cluster in memory, under virtual time. `tests/cluster` has the tests with real
+//! Backups of a modelled cluster and of engines in memory, under virtual time. `tests/cluster` has the tests with real
 //! nodes.
 
 mod claims;
@@ -7,7 +7,11 @@ mod disks;
 mod forgery;
 mod formats;
 mod histories;
+mod leases;
 mod model;
+mod nodes;
+mod races;
 mod repository;
+mod runs;
 mod seeds;
 mod world;

@@ -29,6 +29,8 @@ pub(super) const TWIN: BucketId = BucketId([3; 32]);
 pub(super) type Key = (PartitionKey, SortKey);
 pub(super) type Items = BTreeMap<Key, Vec<u8>>;
 
+type Interceptor = Box<dyn FnMut(&Request, Vec<u8>) -> Result<Vec<u8>, BackupError>>;
+
 /// A way in which the cluster misleads a backup, as the same mistake in the backup would.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Flaw {
@@ -52,10 +54,10 @@ pub(super) struct Model {
     /// Whether it refuses notes.
     pub(super) is_full: Cell<bool>,
     pub(super) keys: RefCell<Vec<KeyEntry>>,
-    /// The permissions on [`BUCKET`].
-    pub(super) grants: RefCell<Vec<GrantEntry>>,
     /// By how much the answer to the next release of a hold is late.
     pub(super) stall: Cell<Duration>,
+    /// See [`Model::intercept`].
+    interceptor: RefCell<Interceptor>,
     rng: RefCell<StdRng>,
     /// With their digests.
     rows: RefCell<BTreeMap<Key, (Vec<u8>, u64)>>,
@@ -87,8 +89,8 @@ impl Model {
             notes,
             is_full,
             keys: RefCell::default(),
-            grants: RefCell::default(),
             stall: Cell::default(),
+            interceptor: RefCell::new(Box::new(|_, answer| Ok(answer))),
             rng: rng.into(),
             rows,
             log,
@@ -107,6 +109,14 @@ impl Model {
             log,
             ..Model::new(99)
         }
+    }
+
+    /// From now on, `change` sees each request with its answer, and can replace that.
+    pub(super) fn intercept(
+        &self,
+        change: impl FnMut(&Request, Vec<u8>) -> Result<Vec<u8>, BackupError> + 'static,
+    ) {
+        *self.interceptor.borrow_mut() = Box::new(change);
     }
 
     pub(super) fn below(&self, bound: u32) -> u32 {
@@ -173,10 +183,7 @@ impl Model {
         match request {
             Request::Describe { .. } => {
                 let mut catalog = Catalog {
-                    buckets: vec![BucketEntry {
-                        grants: self.grants.borrow().clone(),
-                        ..BucketEntry::new(BUCKET, "mail".to_owned())
-                    }],
+                    buckets: vec![BucketEntry::new(BUCKET, "mail".to_owned())],
                     keys: self.keys.borrow().clone(),
                     ..Catalog::default()
                 };
@@ -262,9 +269,9 @@ impl Model {
             Request::Noted(run) => {
                 encode(&Some(self.notes.borrow().get(run).copied().unwrap_or(0)))
             }
+            Request::RestrictKey { .. } => encode(&true),
             Request::CreateBucket(_)
             | Request::CreateKey(_)
-            | Request::RestrictKey { .. }
             | Request::SetOrigin(..)
             | Request::Configure(_) => {
                 panic!("the bucket exists")
@@ -364,7 +371,7 @@ impl ClusterAccess for Model {
             if self.has_fault() {
                 Err(BackupError::Unavailable("the answer was lost".to_owned()))
             } else {
-                Ok(answer)
+                (self.interceptor.borrow_mut())(&request.0, answer)
             }
         })
     }

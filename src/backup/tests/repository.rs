@@ -242,41 +242,6 @@ async fn only_a_restore_needs_the_private_key_and_no_plain_backup_follows_an_enc
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_prune_keeps_what_a_restore_to_the_cutoff_needs_and_deletes_the_rest() {
-    let mut world = filled(8);
-    let mut times = Vec::new();
-    for day in 0..4 {
-        world.cluster.set(key(1, 1), Some(vec![day]));
-        times.push(world.create().await.unwrap().time);
-        sleep(Duration::from_secs(100)).await;
-    }
-    world
-        .store
-        .put(&"items/notes.txt".into(), "not ours".into())
-        .await
-        .unwrap();
-    assert!(world.prune(250).await.unwrap().deleted_bytes > 0);
-    assert_eq!(world.times().await, [times[3], times[2], times[1]]);
-    assert_eq!(
-        world.restored(Some(times[1])).await.unwrap()[&key(1, 1)],
-        [1]
-    );
-
-    world.options.buckets.push("mail".to_owned());
-    let partial = world.create().await.unwrap().time;
-    world.prune(0).await.unwrap();
-    assert_eq!(
-        world.times().await,
-        [partial, times[3]],
-        "the last backup of everything stays"
-    );
-    assert!(
-        world.verify().await.faults.is_empty()
-            && world.paths().await.contains(&"items/notes.txt".into())
-    );
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_prune_deletes_nothing_if_it_cannot_read_what_a_backup_needs() {
     let world = filled(8);
     world.create().await.unwrap();

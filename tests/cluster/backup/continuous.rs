@@ -130,40 +130,6 @@ fn a_backup_whose_settings_were_lost_is_an_alarm_until_it_is_retired() {
     }
 }
 
-#[test]
-fn a_copy_of_a_single_node_writes_no_backup_after_those_of_the_original() {
-    let repository = Repository::folder();
-    let mut cluster = Cluster::start_under(1, "", &repository.settings());
-    let cli = cluster.members[0].cli.clone();
-    let image = repository.home.path().join("image");
-    repository.wait_until_shipped(&cli);
-    cluster.stop(0);
-    let meta = cluster.home(0).path().join("meta");
-    assert!(
-        Command::new("cp")
-            .arg("-a")
-            .args([&meta, &image])
-            .status()
-            .unwrap()
-            .success()
-    );
-    cluster.start_node(0);
-    cluster.wait_until_served(0);
-    fill(&cluster.client(0), "original", 1, 2, 8);
-    let stored = items(&cluster.client(0));
-    repository.wait_until_shipped(&cli);
-    repository.run(&cli, "verify");
-    cluster.stop(0);
-    fs::remove_dir_all(&meta).unwrap();
-    fs::rename(image, meta).unwrap();
-    cluster.start_node(0);
-    wait_for_text("a copy of this cluster", || {
-        cluster.try_command(0, &["alarms"]).text()
-    });
-    assert_eq!(repository.restored(&cluster, 0, ""), stored);
-    repository.refuses(&cli, "verify", "two copies");
-}
-
 /// Stops these nodes, changes their folders, and starts them again.
 fn while_stopped(cluster: &mut Cluster, nodes: &[usize], change: impl Fn(usize, &Path)) {
     nodes.iter().for_each(|at| cluster.stop(*at));

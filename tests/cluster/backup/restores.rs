@@ -335,36 +335,6 @@ fn items_go_back_in_time_but_revocations_do_not_unless_the_operator_asks() {
 }
 
 #[test]
-fn no_restore_takes_back_a_key_that_its_cluster_has_deleted() {
-    let [old, new] = [(); 2].map(|()| Cluster::start_at_once(&program(), 1, "", &[]));
-    let repository = Repository::folder();
-    let key = old.admin(0).create_key("app", "garage");
-    old.admin(0)
-        .allow(&old.admin(0).create_bucket("mail"), &key, &["read"]);
-    repository.run(&old.members[0].cli, "create --plain-secrets");
-    repository.run(&new.members[0].cli, "restore --yes");
-    for (cluster, scope) in [(&old, "--bucket mail"), (&new, "--bucket mail"), (&new, "")] {
-        let cli = &cluster.members[0].cli;
-        let reader = cluster.client(0).with_key(&key).in_bucket("mail");
-        if !scope.is_empty() {
-            reader.index(&[]).expect(200);
-            cli.run(&["key", "delete", "app", "--yes"]);
-            cli.run(&["bucket", "delete", "mail", "--yes"]);
-        }
-        let plan = repository.run(cli, &format!("restore {scope} --revive-access --dry-run"));
-        assert_eq!([&plan["keys"], &plan["grants"]], [&json!([]); 2]);
-
-        let report = repository.run(cli, &format!("restore {scope} --revive-access --yes"));
-        assert!(
-            report["warnings"].to_string().contains("stays deleted"),
-            "{report}"
-        );
-        assert_eq!([&report["keys"], &report["grants"]], [&json!([]); 2]);
-        reader.index(&[]).expect(403);
-    }
-}
-
-#[test]
 fn a_plain_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_restore() {
     let node = Node::dev();
     let new = Node::dev();

@@ -88,7 +88,7 @@ async fn work(world: &World, lifetime: Duration) {
 #[tokio::test(start_paused = true)]
 async fn every_backup_restores_a_state_of_its_time_with_whole_batches() {
     let mut checked = 0;
-    let seeds = std::env::var("TROUPE_TEST_BACKUP_SEEDS")
+    let seeds = std::env::var("TROUPE_TEST_BACKUP_RACES")
         .map_or(tried(SEEDS, 4), |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         checked += run(seed, None)

@@ -1,0 +1,311 @@
+//! The node's side, on engines in memory: odd requests, odd buckets, and which node ships.
+
+use crate::catalog::{BucketEntry, KeyEntry};
+use crate::cluster::request::Request;
+use crate::record::{Record, RecordValue, encode};
+use crate::repository::names::RunId;
+use crate::{
+    BackupError, BackupOptions, BackupRequest, BackupService, BackupStatus, Cluster, ClusterAccess,
+    ContinuousBackup, Meter, PartitionFilter, Repository, RepositoryLocation, Restore, RestoreMode,
+    RestoreOptions,
+};
+use futures_util::future::join_all;
+use std::time::Duration;
+use troupe_base::clock::wall_now;
+use troupe_base::ids::{PartitionKey, SortKey};
+use troupe_base::job::Progress;
+use troupe_causality::{Context, MarkerKeys};
+use troupe_control::{Command, Limits};
+use troupe_replication::{BackupHistory, ClusterHistory};
+use troupe_test_engines::{BUCKET, Node, until, with_nodes};
+
+fn service(node: &Node) -> BackupService {
+    BackupService {
+        node: node.id,
+        replicas: node.replicas.clone(),
+        control: node.control.clone(),
+    }
+}
+
+async fn create_mail(node: &Node) {
+    let command = Command::CreateBucket {
+        id: BUCKET,
+        global_alias: "mail".parse().ok(),
+        local_alias: None,
+    };
+    node.control.change(command).await.unwrap();
+}
+
+fn access_key() -> KeyEntry {
+    KeyEntry {
+        id: "application".to_owned(),
+        name: "app".to_owned(),
+        secret: Some("the-secret-of-the-key".to_owned()),
+        expires_ms: None,
+        may_create_buckets: false,
+        is_imported: false,
+        limits: Limits::default(),
+    }
+}
+
+fn write(sort_keys: &[&str], is_dry_run: bool) -> Request {
+    let record = |key: &&str| Record {
+        partition: PartitionKey::new("pk").unwrap(),
+        sort_key: SortKey::new(key).unwrap(),
+        values: vec![Some(RecordValue {
+            bytes: b"restored".to_vec(),
+            expires_ms: None,
+        })],
+    };
+    Request::Write {
+        bucket: BUCKET,
+        mode: RestoreMode::Replace,
+        is_dry_run,
+        records: sort_keys.iter().map(record).collect(),
+    }
+}
+
+fn restrict(newest_backup_ms: u64, issued_ahead_ms: Option<u64>) -> Request {
+    Request::RestrictKey {
+        key: access_key(),
+        newest_backup_ms,
+        issued_ahead_ms,
+    }
+}
+
+#[test]
+fn a_token_for_backups_writes_nothing_and_the_audit_log_has_all_that_reads_or_writes_data() {
+    let bucket = BUCKET;
+    let entry = || BucketEntry::new(bucket, "mail".to_owned());
+    let history = BackupHistory {
+        bucket,
+        marker_keys: MarkerKeys::default(),
+        history: ClusterHistory::default(),
+    };
+    // Each with whether it writes, and whether it changes settings.
+    for (request, is_write, is_setting) in [
+        (Request::Describe { with_secrets: true }, false, false),
+        (
+            Request::Describe {
+                with_secrets: false,
+            },
+            false,
+            false,
+        ),
+        (
+            Request::Partitions {
+                bucket,
+                prefix: String::new(),
+                after: None,
+            },
+            false,
+            false,
+        ),
+        (
+            Request::Items {
+                bucket,
+                reads: Vec::new(),
+            },
+            false,
+            false,
+        ),
+        (
+            Request::Changes {
+                bucket,
+                positions: Vec::new(),
+            },
+            false,
+            false,
+        ),
+        (Request::FormerGrants(entry()), false, false),
+        (Request::DeletedKeys, false, false),
+        (write(&[], true), false, false),
+        (write(&[], false), true, false),
+        (Request::SetOrigin(bucket, history), true, false),
+        (Request::CreateBucket(bucket), true, true),
+        (Request::CreateKey(access_key()), true, true),
+        (restrict(0, None), true, true),
+        (Request::Configure(entry()), true, true),
+    ] {
+        let has_secrets = matches!(request, Request::Describe { with_secrets: true });
+        let request = BackupRequest(request);
+        let summary = request.summary().unwrap();
+        assert_eq!(request.is_write(), is_write, "{summary}");
+        assert_eq!(
+            request.has_changed_settings(&encode(&true)),
+            is_setting,
+            "{summary}"
+        );
+        assert_eq!(summary.contains("secret"), has_secrets, "{summary}");
+    }
+}
+
+#[test]
+fn a_node_restores_only_sorted_records_and_only_into_an_open_bucket() {
+    with_nodes(1, 1, async |cluster| {
+        let node = &cluster.nodes[0];
+        let service = service(node);
+        let refusal = async |request| Cluster(&service).ask::<()>(request).await.unwrap_err();
+        assert!(matches!(
+            refusal(write(&["a"], false)).await,
+            BackupError::NoSuchBucket(_)
+        ));
+
+        create_mail(node).await;
+        for keys in [["b", "a"], ["a", "a"]] {
+            assert!(matches!(
+                refusal(write(&keys, false)).await,
+                BackupError::Protocol
+            ));
+        }
+        node.control
+            .change(Command::CloseBucket { id: BUCKET })
+            .await
+            .unwrap();
+        assert!(matches!(
+            refusal(write(&["a"], false)).await,
+            BackupError::NoSuchBucket(_)
+        ));
+        assert!(cluster.values(0, "a").await.unwrap().is_empty());
+    });
+}
+
+#[test]
+fn a_restored_key_refuses_credentials_up_to_the_latest_time_that_any_clock_has_shown() {
+    with_nodes(1, 1, async |cluster| {
+        let service = service(&cluster.nodes[0]);
+        let ask = async |request| Cluster(&service).ask::<bool>(request).await.unwrap();
+        assert!(!ask(restrict(0, None)).await && ask(Request::CreateKey(access_key())).await);
+
+        let day_ms = 86_400_000;
+        let now_ms = wall_now().0;
+        for (request, up_to_ms) in [
+            (restrict(0, None), now_ms),
+            (restrict(0, Some(now_ms + day_ms)), now_ms + day_ms),
+            (restrict(now_ms + 2 * day_ms, None), now_ms + 2 * day_ms),
+        ] {
+            assert!(ask(request).await);
+            let control = service.control.snapshot();
+            let key = control.key("application").unwrap();
+            assert!(control.all_revoked_up_to_ms(key, wall_now()) >= Some(up_to_ms));
+        }
+    });
+}
+
+#[test]
+fn a_note_is_read_through_another_node_although_its_own_is_away() {
+    with_nodes(3, 3, async |cluster| {
+        let [first, second] = [0, 1].map(|at| service(&cluster.nodes[at]));
+        let run = RunId(1);
+        for number in [1, 2] {
+            assert!(
+                Cluster(&first)
+                    .ask::<bool>(Request::Note { run, number })
+                    .await
+                    .unwrap()
+            );
+        }
+        cluster.sever(0);
+        for (run, noted) in [(run, 2), (RunId(2), 0)] {
+            let answer: Option<u64> = Cluster(&second).ask(Request::Noted(run)).await.unwrap();
+            assert_eq!(answer, Some(noted));
+        }
+        let note = Cluster(&first).ask::<bool>(Request::Note { run, number: 3 });
+        assert!(!matches!(note.await, Ok(true)));
+    });
+}
+
+#[test]
+fn a_copy_whose_restore_was_interrupted_keeps_nothing_of_another_time() {
+    with_nodes(1, 1, async |cluster| {
+        let node = &cluster.nodes[0];
+        let service = service(node);
+        let folder = tempfile::tempdir().unwrap();
+        let location = RepositoryLocation::Folder(folder.path().to_owned());
+        let repository = Repository::open_or_create(&location, None).unwrap();
+        let meter = Meter::default();
+        create_mail(node).await;
+        cluster
+            .write(0, "a", Context::default(), "backed up")
+            .await
+            .unwrap();
+        crate::create(
+            Cluster(&service),
+            &repository,
+            &BackupOptions::default(),
+            &meter,
+        )
+        .await
+        .unwrap();
+
+        let copy = BucketEntry::new(BUCKET, "copy".to_owned())
+            .successors()
+            .next()
+            .unwrap();
+        let mut left = write(&["a", "b"], false);
+        if let Request::Write { bucket, .. } = &mut left {
+            *bucket = copy;
+        }
+        for request in [Request::CreateBucket(copy), left] {
+            service.call(&BackupRequest(request)).await.unwrap();
+        }
+
+        let options = RestoreOptions {
+            bucket: Some("mail".to_owned()),
+            partitions: PartitionFilter::All,
+            into: "copy".parse().ok(),
+            at: None,
+            mode: RestoreMode::Missing,
+            revives_access: false,
+        };
+        let plan = Restore::plan(Cluster(&service), &repository, &options, &meter);
+        let buckets = plan.await.unwrap().apply().await.unwrap().buckets;
+        assert_eq!((buckets[0].items.changed, buckets[0].items.deleted), (1, 1));
+        assert_eq!(
+            node.control.snapshot().resolve_global("copy").unwrap().id,
+            copy
+        );
+    });
+}
+
+#[test]
+fn one_node_ships_and_another_takes_over_when_that_is_cut_off() {
+    with_nodes(3, 3, async |cluster| {
+        create_mail(&cluster.nodes[0]).await;
+        let folder = tempfile::tempdir().unwrap();
+        let statuses = [(); 3].map(|()| Progress::new(BackupStatus::starting()));
+        let runs = cluster.nodes.iter().zip(&statuses).map(|(node, status)| {
+            let backup = ContinuousBackup {
+                service: service(node),
+                location: RepositoryLocation::Folder(folder.path().to_owned()),
+                recipient: None,
+                options: BackupOptions::default(),
+                interval: Duration::from_secs(5),
+                status: status.clone(),
+            };
+            backup.run()
+        });
+
+        // The one of `nodes` that they all take for the shipper, once it has made a backup.
+        let shipper = |nodes: &[usize]| {
+            nodes.iter().copied().find(|at| {
+                let id = Some(cluster.nodes[*at].id);
+                let status = statuses[*at].get();
+                let is_agreed = nodes
+                    .iter()
+                    .all(|other| statuses[*other].get().shipper == id);
+                is_agreed && status.lag().is_some() && status.failure.is_none()
+            })
+        };
+        let story = async {
+            until(|| shipper(&[0, 1, 2]).is_some()).await;
+            let first = shipper(&[0, 1, 2]).unwrap();
+            cluster.sever(first);
+            until(|| shipper(&[(first + 1) % 3, (first + 2) % 3]).is_some()).await;
+        };
+        tokio::select! {
+            _ = join_all(runs) => panic!("they run for ever"),
+            () = story => {}
+        }
+    });
+}

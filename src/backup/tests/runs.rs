@@ -1,0 +1,299 @@
+//! What a run does when its node answers badly, and when it scans again.
+
+use super::model::{BUCKET, Model, key};
+use super::repository::{filled, ship_changes};
+use super::world::World;
+use crate::catalog::KeyEntry;
+use crate::cluster::request::{Description, ItemsPage, Keys, Request};
+use crate::limits::INHERITED_RUNS_MAX;
+use crate::record::{decode, encode};
+use crate::repository::names::{Backup, Scan};
+use crate::{
+    BackupError, BackupTime, Cluster, PartitionFilter, Restore, RestoreMode, RestoreOptions,
+    RestoreTime,
+};
+use object_store::ObjectStoreExt;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use troupe_base::clock::{WallMs, simulate_clocks};
+use troupe_base::ids::{ClusterId, NodeId};
+use troupe_control::Limits;
+
+async fn newest(world: &World) -> Backup {
+    world.repository.newest_shipped().await.unwrap().unwrap()
+}
+
+async fn newest_scan(world: &World) -> Scan {
+    newest(world).await.contents.buckets[&BUCKET].clone()
+}
+
+/// Changes each description of the cluster, of which it also gets the number.
+fn describe(cluster: &Model, change: impl Fn(usize, &mut Description) + 'static) {
+    let mut count = 0;
+    cluster.intercept(move |request, answer| {
+        let Request::Describe { .. } = request else {
+            return Ok(answer);
+        };
+        let mut description = decode(&answer).unwrap();
+        change(count, &mut description);
+        count += 1;
+        Ok(encode(&description))
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_backup_is_written_after_the_node_has_changed_its_cluster_or_the_time_has_gone_back() {
+    let world = filled(1);
+    describe(&world.cluster, |count, description| {
+        if count > 1 {
+            description.cluster = ClusterId([9; 32]);
+        }
+    });
+    let error = world.create().await.unwrap_err().to_string();
+    assert!(error.contains("joined another cluster"), "{error}");
+
+    describe(&world.cluster, |_, description| {
+        description.now_ms += 60_000
+    });
+    let error = world.create().await.unwrap_err().to_string();
+    assert!(error.contains("time has gone back"), "{error}");
+    assert!(world.times().await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_hold_is_released_and_holds_that_fail_end_a_single_backup_after_minutes() {
+    for failure in ["not granted", "not lasting", "refused"] {
+        let world = filled(1);
+        let open = Rc::new(Cell::new(0));
+        let counted = Rc::clone(&open);
+        world.cluster.intercept(move |request, answer| {
+            let is_hold = matches!(request, Request::Hold { .. });
+            let is_release = matches!(request, Request::Release { .. });
+            counted.set(counted.get() + i32::from(is_hold) - i32::from(is_release));
+            match failure {
+                "not granted" if is_hold => Ok(encode(&false)),
+                "not lasting" if is_release => Ok(encode(&false)),
+                "refused" if is_hold => Err(BackupError::Protocol),
+                _ => Ok(answer),
+            }
+        });
+
+        let began = Instant::now();
+        let error = world.create().await.unwrap_err();
+        if failure != "refused" {
+            assert!(matches!(error, BackupError::Outpaced(_)), "{error}");
+            assert_eq!(began.elapsed().as_secs() / 60, 8);
+        }
+        assert_eq!((open.get(), world.times().await.len()), (0, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_counts_for_nothing_if_its_replica_was_not_read() {
+    let world = filled(1);
+    world.ship(1).await.unwrap();
+    world.cluster.set(key(0, 0), Some(b"new".to_vec()));
+
+    // The only replica that has logged the write does not answer, and the others lack it.
+    let mut is_first = true;
+    world
+        .cluster
+        .intercept(move |request, answer| match request {
+            Request::Items { reads, .. } if is_first && matches!(reads[0].1, Keys::Logged(_)) => {
+                is_first = false;
+                let unread = [NodeId([0; 32])].into();
+                Ok(encode(&vec![ItemsPage {
+                    items: Vec::new(),
+                    is_last: true,
+                    unread,
+                }]))
+            }
+            _ => Ok(answer),
+        });
+    world.ship(1).await.unwrap();
+    assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_history_is_read_before_the_last_changes_and_the_time_after_them() {
+    let mut world = filled(1);
+    world.options.has_plain_secrets = true;
+    let steps = Rc::new(RefCell::new(Vec::new()));
+    let recorded = Rc::clone(&steps);
+    world.cluster.intercept(move |request, answer| {
+        recorded.borrow_mut().extend(match request {
+            Request::History => Some("history"),
+            Request::Hold { .. } => Some("hold"),
+            Request::Changes { .. } => Some("changes"),
+            Request::Release { .. } => Some("release"),
+            Request::Now => Some("now"),
+            _ => None,
+        });
+        Ok(answer)
+    });
+
+    world.create().await.unwrap();
+    let mut steps = steps.take();
+    steps.dedup();
+    let last = ["history", "changes", "hold", "changes", "release", "now"];
+    assert!(steps.ends_with(&last), "{steps:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bucket_is_scanned_again_after_many_runs_and_when_its_changes_outgrow_it() {
+    let world = filled(1);
+    let mut inherited = Vec::new();
+    for round in 0..=INHERITED_RUNS_MAX + 1 {
+        world.cluster.set(key(0, 0), Some(vec![round as u8]));
+        world.ship(4).await.unwrap();
+        inherited.push(newest_scan(&world).await.inherited.len());
+    }
+    assert_eq!(inherited, [0, 0, 1, 2, 3, 4, 5, 0]);
+
+    // Neither run's changes suffice alone.
+    let baseline = newest_scan(&world).await.baseline;
+    for is_scanned in [false, true] {
+        world.cluster.set(key(0, 0), Some(vec![7; 3000]));
+        world.ship(4).await.unwrap();
+        assert_eq!(newest_scan(&world).await.baseline != baseline, is_scanned);
+        assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_is_late_begins_a_new_span() {
+    let world = filled(1);
+    let stall = async {
+        sleep(Duration::from_secs(5)).await;
+        world.cluster.stall.set(Duration::from_secs(30));
+    };
+    tokio::join!(ship_changes(&world, 10), stall);
+    let spans = world.repository.spans().await.unwrap();
+    let listed: u64 = spans.iter().map(|span| span.backups).sum();
+    assert!(spans.len() > 1 && spans[0].backups > 1, "{spans:?}");
+    assert_eq!(listed as usize, world.times().await.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_manifest_is_withdrawn_if_what_it_builds_on_vanishes_while_it_is_written() {
+    let world = filled(1);
+    let vanish = async {
+        // The first note is of the location. With the second, the run has checked its objects.
+        while world.cluster.notes.borrow().len() < 2 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        let paths = world.paths().await;
+        let catalog = paths.iter().find(|it| it.as_ref().contains("catalog"));
+        world.store.delete(catalog.unwrap()).await.unwrap();
+    };
+    let (created, ()) = tokio::join!(world.create(), vanish);
+    assert!(matches!(created, Err(BackupError::Missing(_))));
+    assert_eq!(world.verify().await.backups, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prune_beside_a_run_that_omits_a_bucket_keeps_what_the_run_builds_on() {
+    let world = filled(1);
+    world.cluster.has_twin.set(true);
+    let beside = async {
+        for second in 0..24 {
+            sleep(Duration::from_secs(1)).await;
+            world.cluster.set(key(0, second), Some(vec![1]));
+            world
+                .cluster
+                .has_flooded_bucket
+                .set((3..16).contains(&second));
+        }
+    };
+    let prune = async {
+        for _ in 0..20 {
+            sleep(Duration::from_millis(900)).await;
+            world.prune(0).await.unwrap();
+        }
+    };
+    tokio::join!(world.ship(20), beside, prune).0.unwrap();
+    assert!(world.verify().await.faults.is_empty());
+}
+
+fn everything(at: RestoreTime, revives_access: bool) -> RestoreOptions {
+    RestoreOptions {
+        bucket: None,
+        partitions: PartitionFilter::All,
+        into: None,
+        at: Some(at),
+        mode: RestoreMode::Missing,
+        revives_access,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_revokes_credentials_that_only_a_later_backup_knows_to_be_dated_ahead() {
+    let world = filled(1);
+    world.cluster.keys.borrow_mut().push(KeyEntry {
+        id: "app".to_owned(),
+        name: String::new(),
+        secret: None,
+        expires_ms: None,
+        may_create_buckets: false,
+        is_imported: false,
+        limits: Limits::default(),
+    });
+    let chosen = world.create().await.unwrap().time;
+    describe(&world.cluster, |_, it| {
+        it.catalog.issued_ahead_ms = Some(77)
+    });
+    let last = world.create().await.unwrap().time;
+
+    for revives_access in [false, true] {
+        let target = Model::new(0);
+        target.intercept(move |request, answer| match request {
+            Request::RestrictKey {
+                newest_backup_ms,
+                issued_ahead_ms,
+                ..
+            } => {
+                assert_eq!((*newest_backup_ms, *issued_ahead_ms), (last.0, Some(77)));
+                Err(BackupError::Protocol)
+            }
+            _ => {
+                assert!(!matches!(
+                    request,
+                    Request::Write {
+                        is_dry_run: false,
+                        ..
+                    }
+                ));
+                Ok(answer)
+            }
+        });
+        let options = everything(RestoreTime::At(chosen), revives_access);
+        let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
+        let applied = plan.await.unwrap().apply().await;
+        assert!(matches!(applied, Err(BackupError::Protocol)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_span_before_now_chooses_a_backup_and_newer_ones_of_some_buckets_are_announced() {
+    let mut world = filled(1);
+    let mut times = Vec::new();
+    for buckets in [vec![], vec![], vec!["mail".to_owned()]] {
+        world.options.buckets = buckets;
+        times.push(world.create().await.unwrap().time);
+        simulate_clocks(WallMs(BackupTime::now().0 + 100_000));
+    }
+
+    for (ago_s, chosen, is_warned) in [(250, 0, false), (150, 1, false), (50, 1, true)] {
+        let target = Model::new(0);
+        let options = everything(RestoreTime::Ago(Duration::from_secs(ago_s)), false);
+        let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
+        let report = plan.await.unwrap().report().clone();
+        assert_eq!(report.time, times[chosen]);
+        assert_eq!(
+            report.warnings.concat().contains("newer backups"),
+            is_warned
+        );
+    }
+}

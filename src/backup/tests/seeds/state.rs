@@ -1,0 +1,424 @@
+//! The plain model: what a cluster holds, and what a restore makes of it. It follows
+//! `docs/reference/backups.md`, and shares with the product only the choice of new ids.
+
+use crate::catalog::BucketEntry;
+use crate::{BackupTime, PartitionFilter, RestoreCounts, RestoreMode, RestoreOptions};
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::ids::BucketId;
+use troupe_control::{CorsRule, Limits, Quotas};
+
+/// The sorted siblings of each item that has a value. A sibling is a deletion, or bytes and their
+/// expiry.
+pub(super) type Items = BTreeMap<(String, String), Vec<Option<(Vec<u8>, Option<u64>)>>>;
+
+/// For a key and `read`, `write` or `owner`, the prefix of that right.
+pub(super) type Rights = BTreeMap<(String, &'static str), String>;
+
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(super) struct State {
+    pub(super) buckets: BTreeMap<BucketId, Bucket>,
+    pub(super) keys: BTreeMap<String, Key>,
+    pub(super) deleted_keys: BTreeSet<String>,
+    /// With the rights that they had last.
+    pub(super) deleted_buckets: BTreeMap<BucketId, Rights>,
+}
+
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(super) struct Bucket {
+    pub(super) names: BTreeSet<String>,
+    /// A key, and its name for the bucket.
+    pub(super) local_names: BTreeSet<(String, String)>,
+    pub(super) rights: Rights,
+    pub(super) quotas: Quotas,
+    pub(super) cors_rules: Vec<CorsRule>,
+    pub(super) is_imported: bool,
+    /// The bucket whose history it has adopted.
+    pub(super) origin: Option<BucketId>,
+    pub(super) items: Items,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Key {
+    pub(super) name: String,
+    pub(super) secret: String,
+    pub(super) expires_ms: Option<u64>,
+    pub(super) may_create_buckets: bool,
+    pub(super) limits: Limits,
+    pub(super) is_imported: bool,
+    /// Whether the present step has revoked its temporary credentials.
+    pub(super) is_signed_out: bool,
+}
+
+/// A backup that is listed.
+#[derive(Clone)]
+pub(super) struct Point {
+    pub(super) time: BackupTime,
+    pub(super) run: u64,
+    pub(super) state: State,
+    /// The buckets whose items it holds.
+    pub(super) held: BTreeSet<BucketId>,
+    pub(super) is_whole: bool,
+    pub(super) is_continuous: bool,
+    pub(super) has_secrets: bool,
+    pub(super) has_history: bool,
+    /// The number of the key to which it is encrypted.
+    pub(super) key: Option<usize>,
+}
+
+/// What a restore does, and announces.
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) state: State,
+    /// For each bucket: whether it is new, and what happens to its items.
+    pub(super) buckets: Vec<(bool, RestoreCounts, Vec<[String; 3]>)>,
+    pub(super) created_keys: Vec<String>,
+    /// Parts of warnings.
+    pub(super) warnings: Vec<String>,
+    /// The rules that have decided something.
+    pub(super) effects: Vec<&'static str>,
+}
+
+impl State {
+    /// The bucket with this name or id.
+    pub(super) fn named(&self, name: &str) -> Option<BucketId> {
+        let mut buckets = self.buckets.iter();
+        let found = buckets.find(|(id, it)| it.names.contains(name) || id.to_string() == name);
+        found.map(|(id, _)| *id)
+    }
+}
+
+impl Bucket {
+    pub(super) fn refers_to(&self, key: &str) -> bool {
+        self.rights.keys().any(|(id, _)| id == key)
+            || self.local_names.iter().any(|(id, _)| id == key)
+    }
+}
+
+/// Without the values that have expired by now.
+pub(super) fn unexpired(mut items: Items) -> Items {
+    let now_ms = BackupTime::now().0;
+    let lasts = |(_, expiry): &(Vec<u8>, Option<u64>)| expiry.is_none_or(|ms| ms > now_ms);
+    items.retain(|_, values| values.iter().flatten().any(lasts));
+    items
+}
+
+/// The place of the backup that a restore of `bucket` takes, and the bucket's id in it.
+pub(super) fn choose(
+    points: &[Point],
+    at: BackupTime,
+    bucket: Option<&str>,
+    present: &State,
+) -> Option<(usize, Option<BucketId>)> {
+    let candidates = points.iter().enumerate().rev();
+    for (place, point) in candidates.filter(|(_, point)| point.time <= at) {
+        let held = |id: Option<BucketId>| id.filter(|id| point.held.contains(id));
+        let id =
+            bucket.and_then(|name| held(point.state.named(name)).or(held(present.named(name))));
+        if id.is_some() || (point.is_whole && bucket.is_none()) {
+            return Some((place, id));
+        }
+        if point.is_whole {
+            return None;
+        }
+    }
+    None
+}
+
+/// The restore of the first of `points`, which the others follow.
+pub(super) struct Restoration<'a> {
+    pub(super) points: &'a [Point],
+    pub(super) bucket: Option<BucketId>,
+    pub(super) options: &'a RestoreOptions,
+    pub(super) present: &'a State,
+    pub(super) is_same_cluster: bool,
+}
+
+/// One bucket of the backup, and where it goes.
+struct Part {
+    source: BucketId,
+    name: String,
+    settings: Bucket,
+    existing: Option<BucketId>,
+}
+
+impl Restoration<'_> {
+    /// The error is a part of the refusal's text.
+    pub(super) fn outcome(&self) -> Result<Outcome, &'static str> {
+        let sources = self.points[0].held.iter().copied();
+        let sources = sources.filter(|id| self.bucket.is_none_or(|chosen| chosen == *id));
+        let mut parts: Vec<Part> = sources.map(|id| self.part(id)).collect::<Result<_, _>>()?;
+        if self.bucket.is_none() {
+            self.check_empty(&parts)?;
+        }
+
+        let mut outcome = Outcome {
+            state: self.present.clone(),
+            ..Outcome::default()
+        };
+        let is_recreated = |part: &Part| part.existing.is_none() && self.options.into.is_none();
+        if self.bucket.is_none() || parts.iter().any(is_recreated) {
+            let mut keys = self.points[0].state.keys.clone();
+            keys.retain(|id, _| self.bucket.is_none() || parts[0].settings.refers_to(id));
+            if !self.options.revives_access {
+                self.keep_revoked(&mut keys, &mut parts, &mut outcome)?;
+            }
+            self.restore_keys(keys, &mut outcome);
+        }
+
+        for part in parts {
+            self.restore_bucket(part, &mut outcome);
+        }
+        Ok(outcome)
+    }
+
+    fn part(&self, source: BucketId) -> Result<Part, &'static str> {
+        let present = self.present;
+        let mut settings = self.points[0].state.buckets[&source].clone();
+        if let Some(into) = &self.options.into {
+            if present.named(into.as_str()).is_some() {
+                return Err("is taken");
+            }
+            let settings = Bucket {
+                names: [into.to_string()].into(),
+                items: settings.items,
+                ..Bucket::default()
+            };
+            return Ok(Part {
+                source,
+                name: into.to_string(),
+                settings,
+                existing: None,
+            });
+        }
+
+        let given = self.options.bucket.clone().unwrap_or_default();
+        if present.named(&given) == Some(source) {
+            settings.names.clone_from(&present.buckets[&source].names);
+        }
+        let name = settings.names.get(&given).or(settings.names.first());
+        let name = name.cloned().unwrap_or_else(|| source.to_string());
+        let existing = present.named(&name).or(present.named(&source.to_string()));
+        if existing.is_some_and(|id| present.buckets[&id].is_imported) && !settings.is_imported {
+            return Err("Garage manages");
+        }
+        Ok(Part {
+            source,
+            name,
+            settings,
+            existing,
+        })
+    }
+
+    fn check_empty(&self, parts: &[Part]) -> Result<(), &'static str> {
+        let is_in_the_way = |(id, bucket): (&BucketId, &Bucket)| {
+            let sources = parts.iter().filter(|it| it.existing == Some(*id)).count();
+            sources > 1 || (sources == 0 && !bucket.items.is_empty())
+        };
+        if self.is_same_cluster || self.present.buckets.iter().any(is_in_the_way) {
+            return Err("new and empty cluster");
+        }
+        Ok(())
+    }
+
+    fn keep_revoked(
+        &self,
+        keys: &mut BTreeMap<String, Key>,
+        parts: &mut [Part],
+        outcome: &mut Outcome,
+    ) -> Result<(), &'static str> {
+        let later = &self.points[1..];
+        if let Some(newest) = later.last() {
+            if self.points[0].key.is_none() && newest.key.is_some() {
+                return Err("later ones are");
+            }
+            keys.retain(|id, _| newest.state.keys.contains_key(id));
+            for (id, key) in keys.iter_mut() {
+                let last = &newest.state.keys[id];
+                key.expires_ms = earlier(key.expires_ms, last.expires_ms);
+                key.may_create_buckets &= last.may_create_buckets;
+                key.is_imported |= last.is_imported;
+            }
+        }
+
+        for part in parts {
+            let last_backed_up = later.iter().rev().find_map(|Point { state, .. }| {
+                let id = state.named(&part.source.to_string());
+                Some(&state.buckets[&id.or(state.named(&part.name))?].rights)
+            });
+            let used = part.ids(false).take_while(|id| self.is_used(*id));
+            let when_deleted = used.filter_map(|id| self.present.deleted_buckets.get(&id));
+            let when_deleted = when_deleted.last();
+
+            let rights = &mut part.settings.rights;
+            let before = rights.clone();
+            rights.retain(|(key, _), _| keys.contains_key(key));
+            for bound in [last_backed_up, when_deleted].into_iter().flatten() {
+                *rights = shared(rights, bound);
+            }
+            for (right, _) in before
+                .iter()
+                .filter(|(it, at)| rights.get(*it) != Some(*at))
+            {
+                outcome
+                    .warnings
+                    .push(format!("{} has lost access", right.0));
+                outcome.effects.push("a right stays revoked");
+            }
+        }
+        Ok(())
+    }
+
+    fn restore_keys(&self, keys: BTreeMap<String, Key>, outcome: &mut Outcome) {
+        for (id, key) in keys {
+            if !outcome.state.keys.contains_key(&id) {
+                if self.is_same_cluster || self.present.deleted_keys.contains(&id) {
+                    outcome.warnings.push("stays deleted".to_owned());
+                } else if self.points[0].has_secrets {
+                    outcome.created_keys.push(id.clone());
+                    outcome.state.keys.insert(id.clone(), key.clone());
+                    outcome.effects.push("a key is created");
+                } else {
+                    outcome.warnings.push(format!("key import {id}"));
+                }
+            }
+
+            let present = outcome.state.keys.get_mut(&id);
+            if let Some(present) = present.filter(|_| !self.is_same_cluster) {
+                let own = present.limits;
+                present.limits = Limits {
+                    requests_per_second: own.requests_per_second.or(key.limits.requests_per_second),
+                    bytes_per_second: own.bytes_per_second.or(key.limits.bytes_per_second),
+                    stored_bytes: own.stored_bytes.or(key.limits.stored_bytes),
+                };
+                present.expires_ms = earlier(present.expires_ms, key.expires_ms);
+                present.is_imported |= key.is_imported;
+                present.is_signed_out = true;
+            }
+        }
+    }
+
+    fn restore_bucket(&self, part: Part, outcome: &mut Outcome) {
+        let unused = || {
+            let mut ids = part.ids(self.options.into.is_some());
+            ids.find(|id| !self.is_used(*id)).unwrap()
+        };
+        let id = part.existing.unwrap_or_else(unused);
+        let mut bucket = outcome.state.buckets.remove(&id).unwrap_or_default();
+
+        let (counts, listed) = self.restore_items(&part.settings.items, &mut bucket.items);
+        let is_in_place = self.is_same_cluster && id == part.source;
+        let is_complete = self.options.partitions == PartitionFilter::All && counts.kept == 0;
+        if self.points[0].has_history && is_complete && !is_in_place {
+            bucket.origin = Some(part.source);
+            outcome.effects.push("a history is adopted");
+        }
+        outcome
+            .buckets
+            .push((part.existing.is_none(), counts, listed));
+
+        if part.existing.is_none() || self.bucket.is_none() {
+            bucket.is_imported |= part.settings.is_imported && id == part.source;
+            add_settings(&mut bucket, part.settings, &outcome.state);
+        }
+        outcome.state.buckets.insert(id, bucket);
+    }
+
+    fn restore_items(
+        &self,
+        backup: &Items,
+        items: &mut Items,
+    ) -> (RestoreCounts, Vec<[String; 3]>) {
+        let wanted = unexpired(backup.clone());
+        let mode = self.options.mode;
+        let mut keys: BTreeSet<_> = wanted.keys().chain(items.keys()).cloned().collect();
+        keys.retain(|(partition, _)| match &self.options.partitions {
+            PartitionFilter::All => true,
+            PartitionFilter::One(key) => partition == key.as_str(),
+            PartitionFilter::Prefix(key) => partition.starts_with(key.as_str()),
+        });
+
+        let mut counts = RestoreCounts::default();
+        let mut listed = Vec::new();
+        for key in keys {
+            let (count, action) = match (wanted.get(&key), items.get(&key)) {
+                (_, None) => (&mut counts.added, Some("add")),
+                (None, _) if mode == RestoreMode::Exact => (&mut counts.deleted, Some("delete")),
+                (None, _) => continue,
+                (wanted, present) if wanted == present => (&mut counts.unchanged, None),
+                _ if mode == RestoreMode::Missing => (&mut counts.kept, None),
+                _ => (&mut counts.changed, Some("change")),
+            };
+            *count += 1;
+            if let Some(action) = action {
+                items.remove(&key);
+                items.extend(wanted.get(&key).map(|values| (key.clone(), values.clone())));
+                listed.push([key.0, key.1, action.to_owned()]);
+            }
+        }
+        (counts, listed)
+    }
+
+    fn is_used(&self, id: BucketId) -> bool {
+        self.present.buckets.contains_key(&id) || self.present.deleted_buckets.contains_key(&id)
+    }
+}
+
+impl Part {
+    fn ids(&self, is_copy: bool) -> impl Iterator<Item = BucketId> + use<> {
+        let successors = BucketEntry::new(self.source, self.name.clone()).successors();
+        (!is_copy)
+            .then_some(self.source)
+            .into_iter()
+            .chain(successors)
+    }
+}
+
+/// Gives `bucket` what it lacks, as far as the `rest` of its cluster allows.
+fn add_settings(bucket: &mut Bucket, wanted: Bucket, rest: &State) {
+    bucket.quotas.bytes_max = bucket.quotas.bytes_max.or(wanted.quotas.bytes_max);
+    bucket.quotas.items_max = bucket.quotas.items_max.or(wanted.quotas.items_max);
+    if bucket.cors_rules.is_empty() {
+        bucket.cors_rules = wanted.cors_rules;
+    }
+    for (right, prefix) in wanted.rights {
+        if rest.keys.contains_key(&right.0) {
+            bucket.rights.entry(right).or_insert(prefix);
+        }
+    }
+    for name in wanted.local_names {
+        let is_taken = rest
+            .buckets
+            .values()
+            .any(|it| it.local_names.contains(&name));
+        if rest.keys.contains_key(&name.0) && !is_taken {
+            bucket.local_names.insert(name);
+        }
+    }
+    let free = wanted
+        .names
+        .into_iter()
+        .filter(|it| rest.named(it).is_none());
+    bucket.names.extend(free);
+}
+
+/// What both allow.
+fn shared(first: &Rights, second: &Rights) -> Rights {
+    let mut shared = Rights::new();
+    for (right, one) in first {
+        match second.get(right) {
+            Some(other) if one.starts_with(other.as_str()) => {
+                shared.insert(right.clone(), one.clone())
+            }
+            Some(other) if other.starts_with(one.as_str()) => {
+                shared.insert(right.clone(), other.clone())
+            }
+            _ => None,
+        };
+    }
+    shared
+}
+
+/// `None` is never.
+fn earlier(first_ms: Option<u64>, second_ms: Option<u64>) -> Option<u64> {
+    first_ms.into_iter().chain(second_ms).min()
+}
