@@ -173,6 +173,13 @@ mod tests {
     }
 
     #[test]
+    fn a_policy_is_refused_if_its_token_is_too_long() {
+        let policy = r#"{"expires":1,"bucket":"app","prefix":"u/","read":true}"#;
+        assert!(parse(policy).is_ok());
+        assert!(parse(&format!("{policy:SESSION_TOKEN_BYTES_MAX$}")).is_err());
+    }
+
+    #[test]
     fn a_permission_that_a_policy_does_not_name_is_not_given() {
         let json = r#"{ "read": true, "bucket": "app", "expires": 7, "prefix": null, "allPartitions": true }"#;
         let policy = parse(json).unwrap();

@@ -12,7 +12,7 @@ use crate::http::request_log::RequestLog;
 use crate::http::sigv4::VerifierConfig;
 use crate::rate::RateLimiter;
 use actix_web::HttpResponse;
-use actix_web::body::BoxBody;
+use actix_web::body::{BoxBody, to_bytes};
 use actix_web::test::TestRequest;
 use aws_credential_types::Credentials;
 use aws_sigv4::http_request::{
@@ -27,6 +27,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep};
 use troupe_base::ids::NodeId;
 use troupe_base::job::Stop;
+use troupe_control::{Command, LimitChanges};
 
 fn gateway_of(scene: &Scene) -> Rc<Gateway> {
     Rc::new(Gateway {
@@ -241,4 +242,34 @@ async fn a_transaction_does_not_run_without_room_for_its_refusal() {
         let uri = format!("/app/{}?transact", letter.repeat(1000));
         assert_eq!(post(&scene, &uri, &ops.to_string()).await.status(), status);
     }
+}
+
+#[actix_rt::test]
+async fn beyond_the_rate_of_bytes_a_read_is_sent_away_and_the_outcome_of_a_write_is_only_late() {
+    let ([site, ..], _) = Scene::three_sites().await;
+    site.fill("p", 1, 6000).await;
+    let limits = LimitChanges {
+        bytes_per_second: Some(1000.try_into().ok()),
+        ..LimitChanges::default()
+    };
+    let limit = Command::UpdateKey {
+        id: CALLER,
+        name: None,
+        expires_ms: None,
+        may_create_buckets: None,
+        limits,
+    };
+    site.service.control.change(limit).await.unwrap();
+
+    let ops = json!([{ "sk": "0", "get": true }, { "sk": "new", "set": "" }]);
+    let write = json!({ "pk": "p", "transact": { "ops": ops } });
+    let grant = site.grant(CALLER, Access::Write);
+    let answer = serve(&site, &grant, &[read("0"), read("0"), write]).await;
+
+    let lines = to_bytes(answer).await.unwrap();
+    let lines = serde_json::Deserializer::from_slice(&lines).into_iter::<Value>();
+    let lines: Vec<Value> = lines.map(Result::unwrap).collect();
+    let alone = lines.iter().filter(|line| line["alone"] == true);
+    assert_eq!((lines.len(), alone.count()), (3, 1));
+    assert_eq!(lines[2]["body"]["results"][1]["sk"], "new");
 }

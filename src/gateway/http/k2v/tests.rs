@@ -456,6 +456,88 @@ async fn a_write_is_not_acknowledged_if_the_deletion_of_its_bucket_began_meanwhi
 
     let answer = grant.release(control, Ok(HttpResponse::NoContent().finish()));
     assert!(matches!(answer, Err(ApiError::BucketClosedMeanwhile)));
+
+    let snapshot = control.snapshot();
+    let later = |access| Grant::new(&snapshot, grant.requester(), "app", access);
+    assert_eq!(later(Access::Write).unwrap_err().code(), "OperationAborted");
+    assert!(later(Access::Read).is_ok());
+}
+
+#[actix_rt::test]
+async fn a_batch_is_not_acknowledged_if_a_backup_may_have_missed_it() {
+    let ([site, ..], network) = Scene::three_sites().await;
+    let item = |sk| json!({ "pk": "p", "sk": sk, "v": "" });
+    let mut answer = site
+        .admit(OWNER, "/app", &json!([item("a"), item("b")]))
+        .await;
+
+    // The batch has begun, and its write has not left yet.
+    assert!(poll_immediate(&mut answer).await.is_none());
+    for other in [2, 3] {
+        network.sever(NODE, NodeId([other; 32]));
+        reconnect(&network, NodeId([other; 32]));
+    }
+    let error = answer.await.unwrap_err();
+    assert!(matches!(error, ApiError::BatchCutOff), "{error}");
+}
+
+#[actix_rt::test]
+async fn a_transaction_gets_the_stamp_that_it_asks_for() {
+    let ([site, ..], _) = Scene::three_sites().await;
+    let body = json!({ "ops": [{ "sk": "a", "set": "" }] });
+    for (uri, has_stamp) in [
+        ("/app/p?transact&stamp=p", true),
+        ("/app/p?transact", false),
+    ] {
+        let answer = site.admit(OWNER, uri, &body).await.await.unwrap();
+        assert_eq!(answer.headers().contains_key("x-troupe-stamp"), has_stamp);
+    }
+}
+
+#[actix_rt::test]
+async fn a_watch_that_finds_no_quorum_ends_with_an_error_instead_of_ready() {
+    let ([site, ..], network) = Scene::three_sites().await;
+    for other in [2, 3] {
+        network.sever(NODE, NodeId([other; 32]));
+    }
+
+    // An id that this cluster has not issued needs a read before the stream begins.
+    for query in [
+        json!({ "partitions": ["p"] }),
+        json!({}),
+        json!({ "partitions": ["p"], "lastEventId": "AAAA" }),
+    ] {
+        let answer = site.admit(OWNER, "/app?watch", &query).await.await.unwrap();
+        let events = tokio::time::timeout(10 * MINUTE, to_bytes(answer.into_body())).await;
+        let events = String::from_utf8(events.expect("it ends").unwrap().into()).unwrap();
+        assert!(events.contains("ServiceUnavailable"), "{query}: {events}");
+        assert!(!events.contains("event: ready"), "{query}: {events}");
+    }
+}
+
+#[actix_rt::test]
+async fn a_write_whose_key_is_revoked_while_it_waits_for_its_quota_stores_nothing() {
+    tokio::time::pause();
+    let scene = Scene::with_items(0).await;
+    let limits = troupe_control::LimitChanges {
+        stored_bytes: Some(100_000.try_into().ok()),
+        ..Default::default()
+    };
+    let limit = Command::UpdateKey {
+        id: CALLER,
+        name: None,
+        expires_ms: None,
+        may_create_buckets: None,
+        limits,
+    };
+    scene.service.control.change(limit).await.unwrap();
+
+    let put = scene
+        .admit_as(Method::PUT, CALLER, "/app/p?sort_key=a", &json!(1))
+        .await;
+    scene.revoke().await;
+    assert_eq!(put.await.unwrap_err().code(), "AccessDenied");
+    assert_eq!(scene.items().await, 0);
 }
 
 /// Calls that delete all `items` of the partition `pk`, each with its name.

@@ -104,3 +104,15 @@ pub(super) fn push_id(out: &mut Vec<u8>, id: &str) {
     out.extend_from_slice(id.as_bytes());
     out.extend_from_slice(END);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Clients delete by these hashes. The values are test vectors of FNV's authors.
+    #[test]
+    fn the_hash_of_a_kept_key_never_changes() {
+        assert_eq!(fnv1a("a"), 0xaf63_dc4c_8601_ec8c);
+        assert_eq!(fnv1a("foobar"), 0x8594_4171_f739_67e8);
+    }
+}
