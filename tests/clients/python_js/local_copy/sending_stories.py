@@ -362,6 +362,11 @@ def an_unanswered_edit_is_held_back_if_its_receipt_is_gone_and_its_item_has_chan
     assert device.call("status")["refused"] == {"count": "MaybeSent"}
     assert user.items() == {"count": ["3"]}
 
+    # The doubt ends with an edit that makes the item equal to the store's.
+    device.call("replace", "count", "3")
+    device.call("count")
+    assert device.sync() == user.items() == {"count": ["4"]}
+
 
 @for_each_kind
 def only_old_receipts_are_removed_and_their_device_may_return(user: User, kind) -> None:

@@ -165,3 +165,26 @@ def a_tab_that_signs_in_again_takes_over_by_itself(user: User, kind) -> None:
 
     limits.clear()
     wait_until("the edit is sent", lambda: user.items() == {"count": ["1"]})
+
+
+@for_each_kind
+def an_edit_that_needs_no_sending_any_more_leaves_no_trace_in_the_next_conflict(user: User, kind) -> None:
+    keys = ["sent", "undone", "alike", "untouched"]
+    user.partition.set_many(dict.fromkeys(keys, "old"))
+    device = kind()
+    device.sync()
+    device.call("set", {"sent": "new"})
+    user.partition.set("untouched", "new")
+    device.sync()
+    device.link.set_up(False)
+    device.restart()
+    device.call("set", {"undone": "new", "alike": "old"})
+    device.call("set", {"undone": "old"})
+
+    # No tab with a `merge` has made these edits, so they do not wait for one.
+    reopen(device, merge=None)
+    for key in keys:
+        device.call("replace", key, "mine")
+    user.partition.set_many(dict.fromkeys(keys, "theirs"))
+    device.link.set_up(True)
+    assert device.sync() == user.items() == dict.fromkeys(keys, ["mine", "theirs"])

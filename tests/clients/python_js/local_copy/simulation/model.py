@@ -77,6 +77,7 @@ class Partition:
     history: list[int] = field(default_factory=lambda: [0])
     collected: int = 0
     """A cursor before this serial has expired."""
+    collected_keys: list[str] = field(default_factory=list)
     next_expiry: float = math.inf
 
     def stamp(self) -> str:
@@ -103,6 +104,7 @@ class Partition:
             self.next_expiry = min([self.next_expiry, *(each.expires for each in expiring if each not in ended)])
 
     def collect(self) -> None:
+        self.collected_keys = sorted(key for key, row in self.rows.items() if not row.live())
         self.rows = {key: row for key, row in self.rows.items() if row.live()}
         self.history.append(next(_serials))
         self.collected = self.history[-1]
@@ -313,7 +315,9 @@ class Feed:
     def _changes_with_prunes(self) -> list[str]:
         events = [f"id: {self.event_id()}\n\n", *(self._item(*each) for each in self._changed_rows())]
         keys = self._partition.keys()
-        bounds = [None, *keys[1::ITEMS_PER_EVENT_ID], None]
+        # A range may end at a key that exists, or at one that does not.
+        ends = {*keys[1::ITEMS_PER_EVENT_ID], *self._partition.collected_keys[1::ITEMS_PER_EVENT_ID]}
+        bounds = [None, *sorted(ends), None]
         keep = base64.b64encode(b"".join(map(_fnv1a, keys))).decode()
         for after, upto in itertools.pairwise(bounds):
             events.append(event("prune", {"pk": self._partition.key, "after": after, "upto": upto, "keep": keep}))

@@ -2,6 +2,7 @@
 
 import json
 import time
+from collections import Counter
 from email.utils import formatdate
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -11,6 +12,7 @@ from .model import Feed, Refusal, event, unix_time
 
 LATENCY_SECONDS = 0.005
 COMMENT_PAUSE_SECONDS = 15
+SAME_FAILURES_MAX = 100
 
 REFUSALS = {
     "unavailable": (503, "ServiceUnavailable"),
@@ -89,6 +91,7 @@ class SimulatedLink(Link):
     def connect(self, user: User) -> list[str]:
         self.store = user.store
         self.process = clock.Process()
+        self._failed_conditions = Counter()
         self.record: list[Exchange] = []
         self.exchanges: list[Exchange] = []
         """As `record`, but a story may empty it."""
@@ -165,7 +168,15 @@ class SimulatedLink(Link):
             grant = bucket.grants[exchange.key_id]
             return 200, *bucket.answer(grant, exchange.partition_key, exchange.query, exchange.body)
         except Refusal as refusal:
+            self._count_failed_conditions(refusal)
             return refusal.status, refusal.body, None
+
+    def _count_failed_conditions(self, refusal: Refusal) -> None:
+        """Ends a story early that would otherwise send the same batch until its patience ends."""
+        if "failed" in refusal.body:
+            items = tuple((each["sk"], each["etag"]) for each in refusal.body["failed"])
+            self._failed_conditions[items] += 1
+            assert self._failed_conditions[items] < SAME_FAILURES_MAX, f"the device never receives {items}"
 
     def _watch(self, exchange: Exchange) -> None:
         bucket = self.store.bucket

@@ -251,6 +251,16 @@ def an_edit_that_freezes_at_any_moment_is_made_once_and_shown_in_all_tabs(user: 
         assert device.call("entries") == {"count": [str(101 * turns)]}
         assert was_stored or device.call("observed")["changed"] == ["count"]
 
+    # The other tab may also have taken the lock only to read, and must read again.
+    for turns in range(1, 12):
+        device.freeze(device.tabs[0], turns)
+        editing = clock.Thread(lambda turns=turns: device.call("set", {f"new{turns}": "x"}, tab=0)).start()
+        time.sleep(2)
+        device.freeze(device.tabs[0], math.inf)
+        editing.join()
+        time.sleep(0.01)
+        assert device.call("status")["unsent"] == 1 + turns
+
 
 @in_a_browser
 def the_tab_that_was_shown_last_leads_unless_it_can_do_less(user: User, kind) -> None:

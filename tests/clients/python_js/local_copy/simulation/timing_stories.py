@@ -404,7 +404,10 @@ def an_edit_after_a_restore_is_never_taken_for_one_that_was_sent(user: User, kin
     user.partition.set("count", "100")
     device = kind()
     device.sync()
+    device.link.set_up(False)
+    device.call("set", {"unsent": "x"})
     backup = device.back_up()
+    device.link.set_up(True)
     for _ in range(40):
         device.call("close")
         device.open_copy()
@@ -415,7 +418,7 @@ def an_edit_after_a_restore_is_never_taken_for_one_that_was_sent(user: User, kin
     device.restart(backup)
     device.call("count", 1000)
     device.link.set_up(True)
-    assert device.sync() == user.items() == {"count": ["1140"]}
+    assert device.sync() == user.items() == {"count": ["1140"], "unsent": ["x"]}
 
     # Once the copy has caught up, the old receipt says nothing about later edits.
     device.link.set_up(False)
@@ -423,7 +426,7 @@ def an_edit_after_a_restore_is_never_taken_for_one_that_was_sent(user: User, kin
     device.restart()
     user.partition.incr("count", 10)
     device.link.set_up(True)
-    assert device.sync() == user.items() == {"count": ["1151"]}
+    assert device.sync() == user.items() == {"count": ["1151"], "unsent": ["x"]}
 
 
 @for_each_kind
@@ -798,3 +801,53 @@ def a_device_whose_original_goes_on_during_its_batch_takes_a_new_receipt(user: U
     device.call("count")
     assert device.sync() == user.items() == {"count": ["102"]}
     assert user.partition.get(receipt).json()["number"] == 9 and len(user.partition.keys("~copy/")) == 2
+
+
+@for_each_kind
+def a_backup_from_within_a_batch_fetches_the_changes_that_it_had_skipped(user: User, kind) -> None:
+    device = kind()
+    device.sync()
+    during_next_batch(device, lambda: None, "tardy")
+    device.call("count")
+    time.sleep(0.4)
+    backup = device.back_up()
+    device.call("set", {"other": "x"})
+    device.sync()
+
+    device.restart(backup)
+    assert device.call("sync", 2) is True
+    assert device.call("entries") == user.items() == {"count": ["1"], "other": ["x"]}
+
+
+@for_each_kind
+def changes_from_before_a_doubted_batch_are_not_stored_after_it(user: User, kind) -> None:
+    device = kind()
+    interrupt(device, "late", "count")
+    device.link.write_fault = lambda _: "full"
+    device.link.set_up(True)
+    device.sync()
+
+    # The batch arrives after this change has, and before the receipt is read.
+    device.link.exchanges.clear()
+    device.link.any_fault = lambda exchange: is_receipt_read(exchange) and device.link.release()
+    user.partition.set("news", "x")
+    time.sleep(1)
+    assert device.call("entries") == user.items() == {"count": ["1"], "news": ["x"]}
+    assert sum("watch" in each.query for each in device.link.exchanges) == 1
+
+
+@for_each_kind
+def a_loss_ends_the_doubt_about_a_batch_whose_receipt_was_removed(user: User, kind) -> None:
+    device = kind()
+    device.call("set", {"other": "x"})
+    device.sync()
+    user.store.take_images()
+    device.call("set", {"lost": "x"})
+    interrupt(device, "reset", "count")
+
+    user.store.roll_back()
+    user.partition.delete_range(prefix="~copy/")
+    user.partition.set("count", "10")
+    device.link.any_fault = lambda exchange: "watch" in exchange.query and time.sleep(1)
+    device.link.set_up(True)
+    assert device.sync() == user.items() == {"count": ["11"], "lost": ["x"], "other": ["x"]}
