@@ -273,11 +273,29 @@ fn one_node_ships_and_another_takes_over_when_that_is_cut_off() {
     with_nodes(3, 3, async |cluster| {
         create_mail(&cluster.nodes[0]).await;
         let folder = tempfile::tempdir().unwrap();
+        let location = RepositoryLocation::Folder(folder.path().to_owned());
+        let repository = Repository::open_or_create(&location, None).unwrap();
+        let first = service(&cluster.nodes[0]);
+        crate::create(
+            Cluster(&first),
+            &repository,
+            &BackupOptions::default(),
+            &Meter::default(),
+        )
+        .await
+        .unwrap();
+
+        // The first node was killed while it scanned.
+        let left = [first.node.to_string(), "scan".to_owned()]
+            .map(|purpose| folder.path().join(format!("lease-{}-{purpose}", RunId(1))));
+        left.iter()
+            .for_each(|path| std::fs::write(path, "").unwrap());
+
         let statuses = [(); 3].map(|()| Progress::new(BackupStatus::starting()));
         let runs = cluster.nodes.iter().zip(&statuses).map(|(node, status)| {
             let backup = ContinuousBackup {
                 service: service(node),
-                location: RepositoryLocation::Folder(folder.path().to_owned()),
+                location: location.clone(),
                 recipient: None,
                 options: BackupOptions::default(),
                 interval: Duration::from_secs(5),
@@ -300,6 +318,7 @@ fn one_node_ships_and_another_takes_over_when_that_is_cut_off() {
         let story = async {
             until(|| shipper(&[0, 1, 2]).is_some()).await;
             let first = shipper(&[0, 1, 2]).unwrap();
+            assert!(left.iter().all(|path| !path.exists()));
             cluster.sever(first);
             until(|| shipper(&[(first + 1) % 3, (first + 2) % 3]).is_some()).await;
         };

@@ -7,7 +7,7 @@ use crate::catalog::KeyEntry;
 use crate::cluster::request::{Description, ItemsPage, Keys, Request};
 use crate::limits::INHERITED_RUNS_MAX;
 use crate::record::{decode, encode};
-use crate::repository::names::{Backup, Scan};
+use crate::repository::names::{Backup, Baseline, Name, Scan};
 use crate::{
     BackupError, BackupTime, Cluster, PartitionFilter, Restore, RestoreMode, RestoreOptions,
     RestoreTime,
@@ -296,4 +296,73 @@ async fn a_span_before_now_chooses_a_backup_and_newer_ones_of_some_buckets_are_a
             is_warned
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_cannot_read_its_notes_is_no_copy_and_begins_no_repository() {
+    let world = filled(1);
+    let unknown = |request: &Request, answer| match request {
+        Request::Noted(_) => Ok(encode(&None::<u64>)),
+        _ => Ok(answer),
+    };
+    world.cluster.intercept(unknown);
+    assert!(matches!(
+        world.create().await,
+        Err(BackupError::Vanished(_))
+    ));
+
+    world.cluster.intercept(|_, answer| Ok(answer));
+    world.create().await.unwrap();
+    world.cluster.intercept(unknown);
+    world.create().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_of_an_unknown_bucket_writes_nothing() {
+    let mut world = filled(1);
+    world.options.buckets = vec!["mail".to_owned(), "typo".to_owned()];
+    assert!(matches!(
+        world.create().await,
+        Err(BackupError::NoSuchBucket(_))
+    ));
+    assert!(world.paths().await.is_empty() && world.cluster.notes.borrow().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scan_replaces_a_damaged_baseline_or_list_of_chunks() {
+    let world = filled(1);
+    world.ship(1).await.unwrap();
+    let id = newest_scan(&world).await.baseline;
+    let Baseline { lists, .. } = world.repository.get(Name::Items(id)).await.unwrap();
+    for id in [id, lists[0]] {
+        let path = Name::Items(id).to_string().into();
+        world.store.put(&path, "damaged".into()).await.unwrap();
+        world.create().await.unwrap();
+        assert!(world.verify().await.faults.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_chunk_fails_the_restores_that_may_need_it_and_shortens_none() {
+    let world = filled(12);
+    world.ship(1).await.unwrap();
+    let id = newest_scan(&world).await.baseline;
+    let Baseline { chunks, .. } = world.repository.get(Name::Items(id)).await.unwrap();
+    let lost = Name::Items(chunks[chunks.len() / 2]);
+    world.repository.delete(&[lost]).await.unwrap();
+
+    let mut failed = Vec::new();
+    for number in 0..12 {
+        let partition = key(number, 0).0;
+        let mut expected = world.cluster.items();
+        expected.retain(|key, _| key.0 == partition);
+        match world
+            .restore(&Model::new(0), None, PartitionFilter::One(partition))
+            .await
+        {
+            Ok((items, _)) => assert_eq!(items, expected),
+            Err(_) => failed.push(number),
+        }
+    }
+    assert!((1..6).contains(&failed.len()), "{failed:?}");
 }

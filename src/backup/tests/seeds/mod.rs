@@ -49,7 +49,7 @@ const STEPS: usize = 70;
 const THREADS: usize = 6;
 
 /// The test fails unless each of these has happened.
-const EFFECTS: [&str; 20] = [
+const EFFECTS: [&str; 22] = [
     "a single backup",
     "a continuous backup",
     "a backup of some buckets",
@@ -69,6 +69,8 @@ const EFFECTS: [&str; 20] = [
     "access is revived",
     "a right stays revoked",
     "a key is created",
+    "a key stays deleted",
+    "a key gets an earlier expiry",
     "a history is adopted",
 ];
 
@@ -192,6 +194,7 @@ impl Story {
             .set(if is_busy { dice.pick(&[0, 3, 6]) } else { 0 });
         site.notes_of_copy
             .replace(is_copy.then(|| self.copy.0.clone()));
+        site.states.replace(Some(BTreeMap::new()));
         let outcome = match is_continuous {
             true => self.ship(site, &repository, &options).await,
             false => crate::create(Cluster(site), &repository, &options, &Meter::default())
@@ -200,6 +203,7 @@ impl Story {
         };
         site.notes_of_copy.take();
         site.busy_rounds.take();
+        let states = site.states.take().unwrap();
 
         if let Some(refusal) = refusal {
             let error = outcome.unwrap_err();
@@ -233,7 +237,7 @@ impl Story {
             .retain(|point| listed.iter().any(|it| it.time == point.time));
         assert!(listed.last().map(|it| it.time) > known);
         for manifest in listed.into_iter().filter(|it| Some(it.time) > known) {
-            let state = self.sites[0].states.borrow()[&manifest.time].clone();
+            let state = states[&manifest.time].clone();
             let contents = repository.contents(manifest).await.unwrap();
             let held: BTreeSet<_> = contents.buckets.into_keys().collect();
             let is_whole = chosen.is_empty() && held.iter().eq(state.buckets.keys());
@@ -254,7 +258,18 @@ impl Story {
             self.check_secrecy(&point, manifest).await;
             self.points.push(point);
         }
-        self.check_point(self.points.last().unwrap()).await;
+
+        let point = self.points.last().unwrap();
+        let span = self.reader(None).spans().await.unwrap().pop().unwrap();
+        assert_eq!(
+            (span.to, span.buckets),
+            (point.time, Some(point.held.len()))
+        );
+        assert_eq!(
+            [span.whole, span.encrypted, span.secrets],
+            [point.is_whole, point.key.is_some(), has_secrets]
+        );
+        self.check_point(point).await;
     }
 
     /// A continuous backup for some rounds, at times beside a prune.
@@ -631,6 +646,7 @@ impl Story {
             assert!(warnings.contains(warning), "{warning}: {warnings}");
         }
         assert_eq!(warnings.contains("Two copies"), self.is_forked);
+        assert!(!warnings.contains("does not remember"), "{warnings}");
     }
 
     fn reader(&self, key: Option<usize>) -> Repository {

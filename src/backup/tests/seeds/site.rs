@@ -39,8 +39,9 @@ pub(super) struct Site {
     pub(super) id: ClusterId,
     /// For so many rounds of a backup, the site changes before each.
     pub(super) busy_rounds: Cell<u32>,
-    /// The state at each time that a backup may get. It changes only between rounds.
-    pub(super) states: RefCell<BTreeMap<BackupTime, State>>,
+    /// While it is backed up, its state at each time that a backup may get. That changes only
+    /// between rounds.
+    pub(super) states: RefCell<Option<BTreeMap<BackupTime, State>>>,
     /// It refuses the request that writes after so many.
     pub(super) writes_left: Cell<usize>,
     /// The notes that it has taken.
@@ -391,10 +392,11 @@ impl Site {
                     ..decode(&answer).unwrap()
                 }));
             }
-            Request::Now => {
+            Request::Now if self.states.borrow().is_some() => {
                 let time = BackupTime(decode::<u64>(&answer).unwrap() + 1);
                 let state = self.state(time).await;
-                self.states.borrow_mut().insert(time, state);
+                let mut states = self.states.borrow_mut();
+                states.as_mut().unwrap().insert(time, state);
             }
             Request::Note { run, number } => _ = self.notes.borrow_mut().insert(*run, *number),
             Request::Noted(run) => {

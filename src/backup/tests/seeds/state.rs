@@ -165,6 +165,21 @@ impl Restoration<'_> {
             self.restore_keys(keys, &mut outcome);
         }
 
+        let is_foreign = !self.is_same_cluster;
+        let is_filtered = self.options.partitions != PartitionFilter::All;
+        let warnings = [
+            (is_foreign && !self.points[0].has_history, "for a loss"),
+            (is_foreign && self.bucket.is_some(), "of another cluster"),
+            (
+                is_filtered && parts.iter().any(is_recreated),
+                "only the chosen partitions",
+            ),
+        ];
+        let due = warnings.iter().filter(|(is_due, _)| *is_due);
+        outcome
+            .warnings
+            .extend(due.map(|(_, text)| (*text).to_owned()));
+
         for part in parts {
             self.restore_bucket(part, &mut outcome);
         }
@@ -273,6 +288,7 @@ impl Restoration<'_> {
             if !outcome.state.keys.contains_key(&id) {
                 if self.is_same_cluster || self.present.deleted_keys.contains(&id) {
                     outcome.warnings.push("stays deleted".to_owned());
+                    outcome.effects.push("a key stays deleted");
                 } else if self.points[0].has_secrets {
                     outcome.created_keys.push(id.clone());
                     outcome.state.keys.insert(id.clone(), key.clone());
@@ -290,7 +306,11 @@ impl Restoration<'_> {
                     bytes_per_second: own.bytes_per_second.or(key.limits.bytes_per_second),
                     stored_bytes: own.stored_bytes.or(key.limits.stored_bytes),
                 };
-                present.expires_ms = earlier(present.expires_ms, key.expires_ms);
+                if earlier(present.expires_ms, key.expires_ms) != present.expires_ms {
+                    present.expires_ms = key.expires_ms;
+                    outcome.warnings.push(format!("{id} gets its expiration"));
+                    outcome.effects.push("a key gets an earlier expiry");
+                }
                 present.is_imported |= key.is_imported;
                 present.is_signed_out = true;
             }
