@@ -88,6 +88,7 @@ async fn only_the_cluster_and_key_of_the_backups_replace_a_lost_object_repositor
         let keys = Some(private_keys(IDENTITY));
         world.repository = Repository::open(&location(&folder), keys).await.unwrap();
         assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+        assert!(!is_moved_out || world.prune(0).await.is_err());
 
         create(&mut world, &folder, Some(recipient()))
             .await

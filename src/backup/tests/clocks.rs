@@ -45,7 +45,7 @@ async fn newest(world: &World) -> Manifest {
         .unwrap()
 }
 
-fn access_key(id: &str) -> KeyEntry {
+pub(super) fn access_key(id: &str) -> KeyEntry {
     KeyEntry {
         id: id.to_owned(),
         name: String::new(),

@@ -3,7 +3,8 @@
 use super::model::{Items, key};
 use super::repository::{filled, ship_changes};
 use super::world::{IDENTITY, World, private_keys, recipient};
-use crate::repository::names::{Manifest, Name};
+use crate::record::encode;
+use crate::repository::names::{Manifest, ManifestBody, Name};
 use crate::{BackupError, BackupTime};
 use object_store::ObjectStoreExt;
 use sha2::{Digest, Sha256};
@@ -225,4 +226,27 @@ async fn forged_leases_and_marks_change_no_restore() {
     assert_eq!(world.restored(None).await.unwrap(), genuine);
     let found = world.verify().await;
     assert!(found.faults.is_empty() && found.forked);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_manifest_of_another_format_or_with_other_buckets_is_a_fault_and_stops_a_prune() {
+    let world = filled(1);
+    world.create().await.unwrap();
+    let names = names(&world).await;
+    let name = *names
+        .iter()
+        .find(|it| matches!(it, Name::Manifest(_)))
+        .unwrap();
+    let mut other_format = read(&world, name).await;
+    other_format["troupe".len()] += 1;
+    let mut body: ManifestBody = world.repository.get(name).await.unwrap();
+    body.buckets.clear();
+    let other_buckets = world.repository.pack(name, &encode(&body), None).unwrap();
+
+    for (object, fault) in [(other_format, "other format"), (other_buckets, "damaged")] {
+        forge(&world, name, &object).await;
+        let found = world.verify().await;
+        assert_eq!((found.faults[0].fault, found.newest_intact), (fault, None));
+        assert!(world.prune(0).await.is_err() && world.restored(None).await.is_err());
+    }
 }

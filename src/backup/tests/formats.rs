@@ -254,6 +254,21 @@ fn a_later_grant_only_narrows_an_earlier_one() {
 }
 
 #[test]
+fn a_damaged_file_of_keys_and_a_mistyped_authentication_key_are_refused() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for text in [String::new(), format!("{IDENTITY}\n{}", &IDENTITY[1..])] {
+        std::fs::write(&file, text).unwrap();
+        assert!(PrivateKeys::read(file.path()).is_err());
+    }
+
+    let auth_key = private_keys(IDENTITY).auth_keys().remove(0);
+    for mistyped in [auth_key.replacen('9', "8", 1), auth_key[..64].to_owned()] {
+        let refused = Recipient::new(recipient().as_str(), &mistyped);
+        assert!(matches!(refused, Err(BackupError::AuthKey)));
+    }
+}
+
+#[test]
 fn a_mistyped_url_is_not_taken_for_a_folder() {
     for text in [
         "",

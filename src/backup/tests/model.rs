@@ -269,13 +269,9 @@ impl Model {
             Request::Noted(run) => {
                 encode(&Some(self.notes.borrow().get(run).copied().unwrap_or(0)))
             }
-            Request::RestrictKey { .. } => encode(&true),
-            Request::CreateBucket(_)
-            | Request::CreateKey(_)
-            | Request::SetOrigin(..)
-            | Request::Configure(_) => {
-                panic!("the bucket exists")
-            }
+            Request::CreateKey(_) | Request::RestrictKey { .. } => encode(&true),
+            Request::Configure(_) => encode(&Vec::<String>::new()),
+            Request::CreateBucket(_) | Request::SetOrigin(..) => panic!("the bucket exists"),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The node's side, on engines in memory: odd requests, odd buckets, and which node ships.
 
 use crate::catalog::{BucketEntry, KeyEntry};
-use crate::cluster::request::Request;
+use crate::cluster::request::{Keys, Request};
 use crate::record::{Record, RecordValue, encode};
 use crate::repository::names::RunId;
 use crate::{
@@ -15,7 +15,7 @@ use troupe_base::clock::wall_now;
 use troupe_base::ids::{PartitionKey, SortKey};
 use troupe_base::job::Progress;
 use troupe_causality::{Context, MarkerKeys};
-use troupe_control::{Command, Limits};
+use troupe_control::{Command, ControlError, Limits, Quotas};
 use troupe_replication::{BackupHistory, ClusterHistory};
 use troupe_test_engines::{BUCKET, Node, until, with_nodes};
 
@@ -326,5 +326,64 @@ fn one_node_ships_and_another_takes_over_when_that_is_cut_off() {
             _ = join_all(runs) => panic!("they run for ever"),
             () = story => {}
         }
+    });
+}
+
+#[test]
+fn a_restore_stops_at_a_quota_and_waits_for_a_control_plane_that_is_busy() {
+    assert!(matches!(
+        ControlError::Busy.into(),
+        BackupError::Unavailable(_)
+    ));
+    assert!(matches!(
+        ControlError::NoSuchBucket(BUCKET).into(),
+        BackupError::Refused(_)
+    ));
+
+    with_nodes(1, 1, async |cluster| {
+        let node = &cluster.nodes[0];
+        create_mail(node).await;
+        cluster
+            .write(0, "a", Context::default(), "first")
+            .await
+            .unwrap();
+        let quotas = Quotas {
+            bytes_max: None,
+            items_max: Some(1),
+        };
+        node.control
+            .change(Command::SetQuotas { id: BUCKET, quotas })
+            .await
+            .unwrap();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+
+        let refused = service(node)
+            .call(&BackupRequest(write(&["b"], false)))
+            .await;
+        assert!(
+            matches!(refused, Err(BackupError::Refused(_))),
+            "{refused:?}"
+        );
+    });
+}
+
+#[test]
+fn an_item_that_is_too_large_for_a_shared_read_is_read_alone() {
+    with_nodes(1, 1, async |cluster| {
+        for (key, bytes) in [("a", 1), ("b", 300 << 10), ("c", 1)] {
+            cluster
+                .write(0, key, Context::default(), &"v".repeat(bytes))
+                .await
+                .unwrap();
+        }
+        let reads = ["pk", "empty"].map(|key| (PartitionKey::new(key).unwrap(), Keys::After(None)));
+        let mut read = String::new();
+        let emit = async |record: Record, _| {
+            read += record.sort_key.as_str();
+            Ok(())
+        };
+        let service = service(&cluster.nodes[0]);
+        Cluster(&service).read(BUCKET, &reads, emit).await.unwrap();
+        assert_eq!(read, "abc");
     });
 }

@@ -1,9 +1,10 @@
-//! What a run does when its node answers badly, and when it scans again.
+//! Runs and restores whose node gives rare answers, and the reasons to scan again.
 
+use super::clocks::access_key;
 use super::model::{BUCKET, Model, key};
 use super::repository::{filled, ship_changes};
-use super::world::World;
-use crate::catalog::KeyEntry;
+use super::world::{World, recipient};
+use crate::catalog::BucketEntry;
 use crate::cluster::request::{Description, ItemsPage, Keys, Request};
 use crate::limits::INHERITED_RUNS_MAX;
 use crate::record::{decode, encode};
@@ -18,8 +19,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::clock::{WallMs, simulate_clocks};
-use troupe_base::ids::{ClusterId, NodeId};
-use troupe_control::Limits;
+use troupe_base::ids::{BucketId, ClusterId, NodeId};
 
 async fn newest(world: &World) -> Backup {
     world.repository.newest_shipped().await.unwrap().unwrap()
@@ -231,15 +231,7 @@ fn everything(at: RestoreTime, revives_access: bool) -> RestoreOptions {
 #[tokio::test(start_paused = true)]
 async fn a_restore_revokes_credentials_that_only_a_later_backup_knows_to_be_dated_ahead() {
     let world = filled(1);
-    world.cluster.keys.borrow_mut().push(KeyEntry {
-        id: "app".to_owned(),
-        name: String::new(),
-        secret: None,
-        expires_ms: None,
-        may_create_buckets: false,
-        is_imported: false,
-        limits: Limits::default(),
-    });
+    world.cluster.keys.borrow_mut().push(access_key("app"));
     let chosen = world.create().await.unwrap().time;
     describe(&world.cluster, |_, it| {
         it.catalog.issued_ahead_ms = Some(77)
@@ -365,4 +357,71 @@ async fn a_lost_chunk_fails_the_restores_that_may_need_it_and_shortens_none() {
         }
     }
     assert!((1..6).contains(&failed.len()), "{failed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_of_everything_refuses_a_cluster_whose_buckets_are_in_the_way() {
+    let world = filled(1);
+    world.cluster.has_twin.set(true);
+    let options = everything(RestoreTime::At(world.create().await.unwrap().time), true);
+    for refusal in [
+        "the name of another",
+        "has items in `other`",
+        "Garage manages",
+    ] {
+        let target = Model::new(0);
+        target.set(key(0, 0), Some(vec![1]));
+        describe(&target, move |_, description| {
+            let bucket = &mut description.catalog.buckets[0];
+            match refusal {
+                "the name of another" => bucket.aliases = vec!["twin".to_owned()],
+                "Garage manages" => bucket.is_imported = true,
+                _ => *bucket = BucketEntry::new(BucketId([9; 32]), "other".to_owned()),
+            }
+        });
+        let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
+        let error = plan.await.err().unwrap().to_string();
+        assert!(error.contains(refusal), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn revocations_that_are_encrypted_stop_a_restore_of_access_unless_that_is_to_be_revived() {
+    let mut world = filled(1);
+    let plain = RestoreTime::At(world.create().await.unwrap().time);
+    world.use_keys(None, Some(recipient()));
+    world.create().await.unwrap();
+    world.use_keys(None, None);
+
+    let target = Model::new(0);
+    for revives_access in [false, true] {
+        let options = everything(plain, revives_access);
+        let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
+        match plan.await {
+            Ok(_) => assert!(revives_access),
+            Err(BackupError::RevocationsEncrypted) => assert!(!revives_access),
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_report_tells_of_a_key_or_a_name_that_was_lost_after_the_plan() {
+    let world = filled(1);
+    world.cluster.keys.borrow_mut().push(access_key("app"));
+    let options = everything(RestoreTime::At(world.create().await.unwrap().time), false);
+    let target = Model::new(0);
+    target.intercept(|request, answer| match request {
+        Request::CreateKey(_) => Ok(encode(&false)),
+        Request::Configure(_) => Ok(encode(&vec!["mail"])),
+        _ => Ok(answer),
+    });
+
+    let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
+    let restore = plan.await.unwrap();
+    assert_eq!(restore.report().keys, ["app"]);
+    let report = restore.apply().await.unwrap();
+    let warnings = report.warnings.concat();
+    assert!(report.keys.is_empty() && warnings.contains("stays deleted"));
+    assert!(warnings.contains("did not get the name `mail`"));
 }
