@@ -82,6 +82,14 @@ class Members(unittest.TestCase):
         self.stranger.call("join", name="Dan", code=code)
         self.assertEqual(User().status("join", name="Eve", code=code), 403)
 
+    def test_an_owner_cannot_fill_the_store_with_invitations(self) -> None:
+        backend.access.set(f"invited/{self.ann.id}", "49")
+        self.assertEqual([self.ann.status("invite", group=self.home, role="reader") for _ in range(2)], [200, 403])
+
+    def test_a_full_store_gets_an_answer(self) -> None:
+        with mock.patch.object(type(backend.access), "transact", side_effect=Denied("full")), self.assertLogs():
+            self.assertEqual(self.ann.status("invite", group=self.home, role="reader"), 503)
+
     def test_a_removal_ends_the_credentials_of_that_member_alone(self) -> None:
         stores = [user.store(self.home, "read") for user in (self.ann, self.bob, self.cem)]
         self.ann.call("remove", group=self.home, member=self.bob.id)
