@@ -6,8 +6,9 @@ use super::limits::{TICKETS_MAX, TICKETS_PER_LOGIN_MAX};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+use troupe_base::lock;
 
 /// The valid tickets of one kind, each with a value.
 #[derive(Debug)]
@@ -89,7 +90,7 @@ impl<T> Tickets<T> {
     }
 
     fn valid(&self, now: Instant) -> MutexGuard<'_, Vec<Ticket<T>>> {
-        let mut issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut issued = lock(&self.issued);
         issued.retain(|ticket| now < ticket.expires);
         issued
     }

@@ -10,12 +10,13 @@
 use sd_notify::NotifyState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use troupe_base::blocking;
 use troupe_base::clock::monotonic_now;
+use troupe_base::lock;
 
 /// How often the start of the threads is checked.
 const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(25);
@@ -95,7 +96,7 @@ impl Beats {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Registered> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     fn counts(&self) -> BTreeMap<WatchedThread, u64> {

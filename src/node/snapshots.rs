@@ -20,13 +20,14 @@ use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Semaphore;
 use troupe_admin::limits::SNAPSHOTS_REQUESTED_MAX;
 use troupe_admin::local::free_space;
 use troupe_base::job::{Progress, Stop};
 use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
+use troupe_base::lock;
 use troupe_base::process::cluster_now;
 use troupe_base::whole_file::{create_dir, sync_dir};
 use troupe_base::{blocking, job};
@@ -199,7 +200,7 @@ impl SnapshotsInner {
 
     fn take(&self, kind: &str) -> Result<PathBuf, SnapshotError> {
         // Wait for the snapshot in progress.
-        let _taking = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _taking = lock(&self.taking);
         self.progress.lock().is_busy = true;
         let taken = self.take_alone(kind);
         let mut progress = self.progress.lock();

@@ -11,8 +11,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::UNIX_EPOCH;
+use troupe_base::lock;
 
 const MARKER: &str = "repository";
 
@@ -131,7 +132,7 @@ impl Storage {
 
 impl Folder {
     fn marker(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
-        self.marker.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.marker)
     }
 
     async fn run<T: Send + 'static>(

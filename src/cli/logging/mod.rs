@@ -21,11 +21,12 @@ use std::io::{self, IsTerminal, Write, stderr};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use troupe_audit::{AUDIT_TARGET, DETAILS_FIELD, IS_LOG_FAILING, LOST_LOG_LINES};
 use troupe_base::account::Account;
 use troupe_base::clock::wall_now;
+use troupe_base::lock;
 use troupe_base::request_context::{RequestContext, current_account};
 use troupe_config::variable;
 
@@ -98,7 +99,7 @@ struct LimitedLogger {
 
 impl LimitedLogger {
     fn limiter(&self) -> MutexGuard<'_, Limiter> {
-        self.limiter.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.limiter)
     }
 
     fn admit(&self, record: &Record<'_>) -> bool {

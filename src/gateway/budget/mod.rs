@@ -18,11 +18,12 @@ use limits::{
 };
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use troupe_base::account::{Account, LargerHolder, Ledger};
 use troupe_base::clock::monotonic_now;
+use troupe_base::lock;
 use waiters::{EstimatePermit, Waiters};
 
 /// The account of all unauthenticated clients.
@@ -288,7 +289,7 @@ impl Budget {
 
     fn lock(&self) -> MutexGuard<'_, BudgetState> {
         // No code under this lock panics between two dependent updates, so poisoning is harmless.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -4,9 +4,10 @@
 
 use super::limits::ESTIMATES_MAX;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use troupe_base::account::{Account, FairQueue};
+use troupe_base::lock;
 
 #[derive(Debug, Default)]
 pub(super) struct Waiters(Mutex<WaitersState>);
@@ -62,7 +63,7 @@ impl Waiters {
     }
 
     fn lock(&self) -> MutexGuard<'_, WaitersState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

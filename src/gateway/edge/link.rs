@@ -12,10 +12,11 @@ use futures_util::future::AbortHandle;
 use smallvec::{SmallVec, smallvec};
 use std::fmt::Debug;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 use troupe_base::account::Account;
+use troupe_base::lock;
 use troupe_control::Control;
 
 /// A connection, shared by its worker and the registry. The lock is held for a few instructions at
@@ -347,7 +348,7 @@ impl ClientLink {
     }
 
     fn lock(&self) -> MutexGuard<'_, LinkInner> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -25,13 +25,14 @@ use std::fmt;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
+use troupe_base::lock;
 use troupe_base::process::{cluster_now, cluster_time};
 use troupe_control::{
     AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas, Revocation, User,
@@ -663,10 +664,7 @@ impl Grant {
     }
 
     fn used(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
-        self.terms
-            .used
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.terms.used)
     }
 
     fn check_used(&self, prefix: &str, needed: Access) -> Result<(), ApiError> {

@@ -6,11 +6,12 @@ use super::exposition::{BOUNDS_US, bucket_of};
 use super::{RECENT_REQUESTS_MAX, TRAFFIC_MINUTES};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::BucketId;
+use troupe_base::lock;
 use troupe_base::request_context::CorrelationId;
 use troupe_control::{KeyId, User};
 
@@ -182,10 +183,6 @@ fn keep(list: &mut VecDeque<NotedRequest>, new: NotedRequest) {
         |account: Option<Account>| (of_keys[&account.map(Account::key)], of_accounts[&account]);
     let dropped = (0..list.len()).max_by_key(|at| (held(list[*at].account), *at));
     list.remove(dropped.unwrap_or_default());
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

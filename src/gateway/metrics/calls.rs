@@ -4,8 +4,9 @@ use crate::call::Call;
 use prometheus_client::metrics::counter::ConstCounter;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use troupe_base::lock;
 
 /// The kind of a request to the K2V port, according to its head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -185,7 +186,7 @@ pub(crate) struct Denials(Mutex<BTreeMap<(&'static str, String, String), u64>>);
 impl Denials {
     pub(crate) fn count(&self, reason: &'static str, key: &str, bucket: &str) {
         let mut series = (reason, key.to_owned(), bucket.to_owned());
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = lock(&self.0);
         if counts.len() >= DENIAL_SERIES_MAX && !counts.contains_key(&series) {
             series = (reason, "*".to_owned(), "*".to_owned());
         }
@@ -193,11 +194,7 @@ impl Denials {
     }
 
     pub(super) fn write(&self, out: &mut Exposition) {
-        let counts = self
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let counts = lock(&self.0).clone();
         let samples = counts.into_iter().map(|((reason, key, bucket), count)| {
             (
                 [

@@ -9,8 +9,9 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use troupe_base::ids::{BucketId, Partition};
+use troupe_base::lock;
 use troupe_control::{KeyId, User};
 
 /// The samples that are being taken at a node. Shared by all HTTP workers.
@@ -96,7 +97,7 @@ impl Top {
     }
 
     fn samples(&self) -> MutexGuard<'_, [Option<Sample>; TOP_SAMPLES_MAX]> {
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.samples)
     }
 }
 

@@ -6,9 +6,10 @@ mod core;
 use self::core::RateCore;
 pub use self::core::RateExceeded;
 pub(crate) use self::core::{Allowance, Measure, Usage};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 use troupe_base::clock::monotonic_now;
+use troupe_base::lock;
 
 /// The debts of a node's callers. Only callers that have a rate take its lock.
 #[derive(Debug)]
@@ -50,6 +51,6 @@ impl RateLimiter {
     }
 
     fn core(&self) -> MutexGuard<'_, RateCore> {
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.core)
     }
 }
