@@ -268,7 +268,8 @@ impl Site {
                 partition: partition.hash,
                 sort_key: sort_key.clone(),
             };
-            let seen = replicas.read_item(&partition, &key, usize::MAX, |it| it.token_context());
+            let context_of = |item: &Item<'_>| item.token_context();
+            let seen = replicas.read_item(&partition, &key, usize::MAX, context_of);
             let seen = seen.await.unwrap().0;
             let is_blind = !may_expire && self.one_in(5);
             let context = if is_blind { Context::default() } else { seen };
