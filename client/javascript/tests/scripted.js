@@ -205,6 +205,12 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
       return bucket.write(entries.map(convert))
     },
 
+    async guardedIncr(_, guard, key) {
+      const check = { sortKey: guard, condition: 'exists' }
+      const read = { sortKey: 'c', get: true }
+      return (await items.transact([check, { sortKey: key, add: 1 }, read]))[1].sum
+    },
+
     async hit(_, key) {
       const { allowed, remaining } = await new RateLimit(items, { limit: 2, window: 10 }).hit(key)
       return [allowed, remaining]

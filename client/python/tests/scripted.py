@@ -338,6 +338,10 @@ class Trial:
         writes = [k2v.Write("p", entry.pop("key"), **options_of(entry)) for entry in entries]
         return self._bucket.write(writes)
 
+    async def _do_guarded_incr(self, guard: str, key: str) -> object:
+        ops = [k2v.Op.check(guard, "exists"), k2v.Op.incr(key), k2v.Op.get("c")]
+        return (await done(self._items.transact(ops)))[1].sum
+
     def _do_partitions(self, **options: object) -> object:
         return self._bucket.partitions(**options)
 

@@ -15,8 +15,9 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k2v_client::{
-    BatchInsert, Bucket, CausalityToken, Error, ErrorClass, Event, Expiry, HeldLock, HttpClient,
-    Job, K2vClient, KeyRange, Lock, Partition, Queue, RateLimit, RetryPolicy, Value, Written,
+    BatchInsert, Bucket, CausalityToken, Condition, Error, ErrorClass, Event, Expiry, HeldLock,
+    HttpClient, Job, K2vClient, KeyRange, Lock, Op, Partition, Queue, RateLimit, RetryPolicy,
+    Value, Written,
 };
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -414,6 +415,11 @@ impl Task {
                 let expiry = step.expiry().unwrap_or(Expiry::Never);
                 let written = items.set_many(pairs, expiry).await?;
                 written.iter().map(etag_of).collect()
+            }
+            "guarded_incr" => {
+                let check = Op::check(key(), &Condition::Exists);
+                let incr = Op::incr(step.args[1].as_str().unwrap(), 1);
+                json!(items.transact(&[check, incr, Op::get("c")]).await?[1].sum)
             }
             "delete" => match &token {
                 Some(token) => json!(self.bucket.delete_item("p", key(), token).await?),
