@@ -154,6 +154,17 @@ def a_refusal_concerns_only_the_value_that_was_sent_and_hides_no_change(user: Us
     time.sleep(2)
     assert user.items()["count"] == ["11"]
 
+    # The change of another item, which it does not skip, must not make it forget the first.
+    def change_two_items() -> None:
+        user.partition.set("count", "20")
+        time.sleep(0.1)
+        user.partition.set("other", "x")
+
+    during_next_batch(device, change_two_items, "large")
+    device.call("count")
+    time.sleep(2)
+    assert user.items()["count"] == ["21"]
+
 
 @for_each_kind
 def a_quota_gives_up_only_the_items_that_cannot_fit_and_retries_when_room_is_freed(user: User, kind) -> None:
