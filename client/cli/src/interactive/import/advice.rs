@@ -60,6 +60,9 @@ impl Advice {
             Fault::RowLength { cells, names } if cells < names => self
                 .changed(|import| import.records.allow_short_rows = true)
                 .offer("If rows omit their last cells, and the file is not cut off"),
+            Fault::RowLength { names: 1, .. } => self
+                .in_format(RecordFormat::TsvPlain)
+                .offer("If the file has one column, and its commas are part of the text"),
             Fault::Wrapped(arrays) => self.for_arrays(arrays),
             Fault::Unclosed | Fault::Continued => {
                 let purpose = format!(
