@@ -111,7 +111,7 @@ pub enum BackupError {
     )]
     RevocationsEncrypted,
     #[error(
-        "the repository's newest backup is encrypted, and this one would not be: give the public key, with --recipient or \
+        "the repository is for encrypted backups, and this one would not be: give the public key, with --recipient or \
          as `recipient` in [backup]"
     )]
     WouldBePlain,

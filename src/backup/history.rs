@@ -42,8 +42,12 @@ pub(crate) async fn claim(
         may_begin: is_unused || rights.may_begin,
         ..rights
     };
-    let marker = repository.check_claim(id, rights).await?;
-    check(cluster, repository).await?;
+    let claimed = repository.check_claim(id, rights).await;
+    // A copy may have changed the key, and then no other key helps: the fork is reported first.
+    if let Ok(_) | Err(BackupError::OtherKey(_) | BackupError::WouldBePlain) = claimed {
+        check(cluster, repository).await?;
+    }
+    let marker = claimed?;
 
     if marker == Marker::Lacking {
         repository.mark().await?;

@@ -63,7 +63,7 @@ impl Repository {
         };
 
         if self.recipient.is_none() {
-            self.check_plain().await?;
+            self.check_plain(key).await?;
         } else if key == KeyUsed::Other && !rights.may_change_key {
             return Err(BackupError::OtherKey(location));
         }
@@ -82,8 +82,12 @@ impl Repository {
         self.put(Name::Repository, &()).await
     }
 
-    /// A forgotten option must not put plain items beside encrypted ones.
-    async fn check_plain(&self) -> Result<(), BackupError> {
+    /// A forgotten option must not put plain items into a repository that was `claimed` with a key,
+    /// even if no backup with that key was completed.
+    async fn check_plain(&self, claimed: KeyUsed) -> Result<(), BackupError> {
+        if claimed != KeyUsed::None {
+            return Err(BackupError::WouldBePlain);
+        }
         match self.origin_of_backups().await? {
             Some(newest) if newest.key != KeyUsed::None => Err(BackupError::WouldBePlain),
             _ => Ok(()),

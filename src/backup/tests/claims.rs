@@ -61,6 +61,50 @@ async fn the_key_of_a_repository_changes_only_when_that_is_asked_for() {
     assert!(matches!(refused, Err(BackupError::OtherKey(_))));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_first_encrypted_backup_that_fails_lets_no_plain_one_follow() {
+    for has_plain_backup in [false, true] {
+        let mut world = filled(1);
+        let folder = TempDir::new().unwrap();
+        if has_plain_backup {
+            create(&mut world, &folder, None).await.unwrap();
+        }
+        world.cluster.intercept(|request, answer| match request {
+            Request::Changes { .. } => Err(BackupError::Protocol),
+            _ => Ok(answer),
+        });
+        let failed = create(&mut world, &folder, Some(recipient())).await;
+        assert!(matches!(failed, Err(BackupError::Protocol)));
+        world.cluster.intercept(|_, answer| Ok(answer));
+
+        let refused = create(&mut world, &folder, None).await;
+        assert!(matches!(refused, Err(BackupError::WouldBePlain)));
+        create(&mut world, &folder, Some(recipient()))
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_whose_copy_has_changed_the_key_is_told_of_the_copy() {
+    for old in [None, Some(recipient())] {
+        let mut original = filled(1);
+        original.use_keys(None, old);
+        original.create().await.unwrap();
+        let mut copy = original.copy();
+        copy.use_keys(None, Some(new_recipient()));
+        copy.options.is_key_new = true;
+        copy.create().await.unwrap();
+
+        let before = original.paths().await;
+        let refused = original.create().await;
+        assert!(matches!(refused, Err(BackupError::Diverged(_))));
+        let mut added = original.paths().await;
+        added.retain(|path| !before.contains(path));
+        assert_eq!(added, ["fork".into()]);
+    }
+}
+
 /// The cluster that replaced a lost one once claimed the folder, and no old backup was authentic.
 #[tokio::test(start_paused = true)]
 async fn only_the_cluster_and_key_of_the_backups_replace_a_lost_object_repository() {

@@ -178,12 +178,14 @@ impl Story {
         };
         let refusal = if is_stranger {
             Some("holds the backups of another cluster")
+        } else if is_copy {
+            Some("a copy of this cluster writes")
         } else if recipient.is_none() && !self.keys.is_empty() {
             Some("this one would not be")
         } else if new_key.is_some() && !self.keys.is_empty() && !options.is_key_new {
             Some("encrypted to another key")
         } else {
-            is_copy.then_some("a copy of this cluster writes")
+            None
         };
 
         let before = (self.objects().await, site.notes.borrow().clone());
