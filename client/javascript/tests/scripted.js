@@ -26,6 +26,17 @@ const ERRORS = {
 
 const CONSTANTS = { never: NEVER, delete: DELETE }
 
+const OPERATIONS = {
+  check: { condition: 'exists' },
+  get: { get: true },
+  set: { set: 'x' },
+  delete: { delete: true },
+  pop: { delete: true, get: true },
+  incr: { add: 1 },
+  touch: { touch: true, expiresIn: NEVER },
+  enqueue: { enqueue: 'x' },
+}
+
 const CONNECTION_FAILURES = {
   refused: { syscall: 'connect' },
   untrusted: { code: 'ERR_TLS_CERT_ALTNAME_INVALID' },
@@ -167,6 +178,7 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
   const lock = new Lock(items, 'lock', leasing)
   const deadLetters = maxAttempts && { maxAttempts, deadLetter: bucket.partition('dead') }
   const queue = new Queue(items, { ...leasing, ...deadLetters })
+  const rate = new RateLimit(items, { limit: 2, window: 10 })
   let held, jobs
 
   return {
@@ -175,6 +187,7 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
     poll: ({ timeout }, key, token) => items.poll(key, token, { timeoutSeconds: timeout }),
     partitions: (options) => bucket.partitions(options),
     revoke: (_, prefix) => bucket.revoke(prefix),
+    forgetHits: (_, key) => rate.reset(key),
     isHeld: () => held.isHeld,
     renew: () => held.renew(),
     release: () => held.release(),
@@ -205,22 +218,23 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
       return bucket.write(entries.map(convert))
     },
 
-    async guardedIncr(_, guard, key) {
-      const check = { sortKey: guard, condition: 'exists' }
-      const read = { sortKey: 'c', get: true }
-      return (await items.transact([check, { sortKey: key, add: 1 }, read]))[1].sum
+    async transact(_, ...operations) {
+      await items.transact(operations.map(([name, sortKey]) => ({ sortKey, ...OPERATIONS[name] })))
     },
 
-    async hit(_, key) {
-      const { allowed, remaining } = await new RateLimit(items, { limit: 2, window: 10 }).hit(key)
+    async hit(options, key) {
+      const { allowed, remaining } = await rate.hit(key, options)
       return [allowed, remaining]
     },
 
-    async watch(options, count) {
+    async watch(options, count, ...keys) {
       const seen = []
       for await (const change of items.watch({ ...options, onInterruption: report })) {
         if (change.kind === 'item') seen.push(change.item.sortKey)
         if (change.kind === 'reset') seen.push(`reset ${change.reason}`)
+        if (change.kind === 'prune') {
+          seen.push(['prune', ...keys.filter((key) => change.isDeleted(key))].join(' '))
+        }
         if (change.kind === 'ready') seen.push('ready')
         if (seen.length === count) break
       }

@@ -47,6 +47,17 @@ ERRORS = {
 
 CONSTANTS = {"never": k2v.NEVER, "delete": k2v.DELETE}
 
+OPS: dict[str, Callable[[str], k2v.Op]] = {
+    "check": lambda key: k2v.Op.check(key, "exists"),
+    "get": k2v.Op.get,
+    "set": lambda key: k2v.Op.set(key, "x"),
+    "delete": k2v.Op.delete,
+    "pop": lambda key: k2v.Op.delete(key, get=True),
+    "incr": k2v.Op.incr,
+    "touch": lambda key: k2v.Op.touch(key, expires_in=k2v.NEVER),
+    "enqueue": lambda key: k2v.Op.enqueue("x", name=key),
+}
+
 BUFFER_BYTES = 40_000
 """What a socket accepts without a wait."""
 
@@ -338,9 +349,8 @@ class Trial:
         writes = [k2v.Write("p", entry.pop("key"), **options_of(entry)) for entry in entries]
         return self._bucket.write(writes)
 
-    async def _do_guarded_incr(self, guard: str, key: str) -> object:
-        ops = [k2v.Op.check(guard, "exists"), k2v.Op.incr(key), k2v.Op.get("c")]
-        return (await done(self._items.transact(ops)))[1].sum
+    async def _do_transact(self, *ops: list[str]) -> None:
+        await done(self._items.transact([OPS[action](key) for action, key in ops]))
 
     def _do_partitions(self, **options: object) -> object:
         return self._bucket.partitions(**options)
@@ -348,11 +358,14 @@ class Trial:
     def _do_revoke(self, prefix: str) -> object:
         return self._bucket.revoke(prefix)
 
-    async def _do_hit(self, key: str) -> object:
-        hit = await done(self._rate.hit(key))
+    async def _do_hit(self, key: str, cost: int = 1) -> object:
+        hit = await done(self._rate.hit(key, cost))
         return [hit.allowed, hit.remaining]
 
-    async def _do_watch(self, count: int, **options: object) -> list[str]:
+    def _do_forget_hits(self, key: str) -> object:
+        return self._rate.reset(key)
+
+    async def _do_watch(self, count: int, *keys: str, **options: object) -> list[str]:
         seen = []
         async with aclosing(elements(self._items.watch(on_interruption=self._report, **options))) as changes:
             async for change in changes:
@@ -361,6 +374,8 @@ class Trial:
                         seen.append(change.item.sort_key)
                     case k2v.Reset():
                         seen.append(f"reset {change.reason}")
+                    case k2v.Prune():
+                        seen.append(" ".join(["prune", *filter(change.is_deleted, keys)]))
                     case k2v.Ready():
                         seen.append("ready")
                 if len(seen) == count:

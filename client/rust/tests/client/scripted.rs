@@ -15,9 +15,9 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k2v_client::{
-    BatchInsert, Bucket, CausalityToken, Condition, Error, ErrorClass, Event, Expiry, HeldLock,
-    HttpClient, Job, K2vClient, KeyRange, Lock, Op, Partition, Queue, RateLimit, RetryPolicy,
-    Value, Written,
+    BatchDelete, BatchInsert, Bucket, CausalityToken, Condition, Error, ErrorClass, Event, Expiry,
+    HeldLock, HttpClient, Job, K2vClient, KeyRange, Lock, Op, Partition, Queue, RateLimit,
+    RetryPolicy, Value, Written,
 };
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -387,6 +387,7 @@ impl Task {
             "acquire" | "is_held" | "renew" | "release" | "hold" => self.call_lock(step).await?,
             "put" | "take_jobs" | "ack" | "retry" | "extend" => self.call_queue(step).await?,
             "work" => self.work(step).await?,
+            "hit" | "forget_hits" => self.call_rate_limit(step).await?,
             _ => self.write(step).await?,
         })
     }
@@ -416,10 +417,10 @@ impl Task {
                 let written = items.set_many(pairs, expiry).await?;
                 written.iter().map(etag_of).collect()
             }
-            "guarded_incr" => {
-                let check = Op::check(key(), &Condition::Exists);
-                let incr = Op::incr(step.args[1].as_str().unwrap(), 1);
-                json!(items.transact(&[check, incr, Op::get("c")]).await?[1].sum)
+            "transact" => {
+                let ops: Vec<_> = step.args.iter().map(operation).collect();
+                items.transact(&ops).await?;
+                Json::Null
             }
             "delete" => match &token {
                 Some(token) => json!(self.bucket.delete_item("p", key(), token).await?),
@@ -441,10 +442,7 @@ impl Task {
                 let texts = taken.iter().map(|taken| taken.values.concat());
                 texts.map(|text| String::from_utf8(text).unwrap()).collect()
             }
-            "delete_range" => {
-                let prefix = step.option("prefix").unwrap();
-                items.delete_prefix(prefix).await?.into()
-            }
+            "delete_range" => self.delete_range(step).await?.into(),
             "update" => {
                 let update = items.update(key(), |old| {
                     self.nodes.note("change");
@@ -468,13 +466,29 @@ impl Task {
                 written.iter().map(etag_of).collect()
             }
             "revoke" => json!(self.bucket.revoke(key()).await?),
-            "hit" => {
-                let rate = RateLimit::new(items, 2, Duration::from_secs(10));
-                let hit = rate.hit(key(), 1).await?;
-                json!([hit.allowed, hit.remaining])
-            }
             other => panic!("there is no step {other}"),
         })
+    }
+
+    async fn delete_range(&self, step: &Step) -> Result<u64, Error> {
+        let [prefix, start, end] = ["prefix", "start", "end"].map(|name| step.option(name));
+        if let (Some(prefix), None, None) = (prefix, start, end) {
+            return self.items.delete_prefix(prefix).await;
+        }
+        let range = given(BatchDelete::all("p"), prefix, BatchDelete::prefix);
+        let range = given(range, start, BatchDelete::start);
+        let range = given(range, end, BatchDelete::end);
+        Ok(self.bucket.delete_batch(&[range]).await?[0])
+    }
+
+    async fn call_rate_limit(&self, step: &Step) -> Result<Json, Error> {
+        let rate = RateLimit::new(&self.items, 2, Duration::from_secs(10));
+        if step.call == "forget_hits" {
+            return Ok(json!(rate.reset(step.text(0)).await?));
+        }
+        let cost = step.options["cost"].as_u64().unwrap_or(1);
+        let hit = rate.hit(step.text(0), cost.try_into().unwrap()).await?;
+        Ok(json!([hit.allowed, hit.remaining]))
     }
 
     async fn watch(&self, step: &Step) -> Result<Json, Error> {
@@ -489,7 +503,12 @@ impl Task {
                 Event::Item { entry, .. } => Some(entry.sort_key),
                 Event::Reset { reason, .. } => Some(format!("reset {reason:?}").to_lowercase()),
                 Event::Ready => Some("ready".to_owned()),
-                Event::Prune(_) | Event::Cursor(_) => None,
+                Event::Prune(prune) => {
+                    let keys = step.args[1..].iter().filter_map(Json::as_str);
+                    let deleted: Vec<_> = keys.filter(|key| prune.is_deleted(key)).collect();
+                    Some(format!("prune {}", deleted.join(" ")))
+                }
+                Event::Cursor(_) => None,
             }))
         });
         let seen: Vec<_> = shown.take(step.count()).try_collect().await?;
@@ -560,6 +579,21 @@ impl Task {
             worked.push(json!([name, was_held]));
         }
         Ok(worked.into())
+    }
+}
+
+fn operation(op: &Json) -> Op {
+    let key = op[1].as_str().unwrap();
+    match op[0].as_str().unwrap() {
+        "check" => Op::check(key, &Condition::Exists),
+        "get" => Op::get(key),
+        "set" => Op::set(key, "x"),
+        "delete" => Op::delete(key),
+        "pop" => Op::delete(key).and_get(),
+        "incr" => Op::incr(key, 1),
+        "touch" => Op::touch(key, Expiry::Never),
+        "enqueue" => Op::enqueue(key, "x"),
+        other => panic!("there is no operation {other}"),
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use k2v_client::{BatchInsert, Error, InvalidResponse, Union, Value, to_json};
+use k2v_client::{BatchInsert, Error, InvalidResponse, Item, Union, Value, to_json};
 
 use crate::server::{Fault, Server};
 
@@ -38,7 +38,47 @@ async fn nothing_is_written_whose_condition_or_expiry_the_server_would_ignore() 
             assert!(matches!(result, Err(Error::Unsupported)), "{result:?}");
         }
     }
+
+    let extended = BatchInsert::new("p", "extended", "2");
+    for entry in [extended.clone().if_absent(), extended.expires_in(hour)] {
+        for batch in among_plain_writes(&entry) {
+            let result = bucket.insert_batch(&batch).await;
+            assert!(matches!(result, Err(Error::Unsupported)), "{result:?}");
+        }
+    }
     assert_eq!(server.store().count(), 1);
+}
+
+/// Batches of three that have `entry` in each place.
+fn among_plain_writes(entry: &BatchInsert) -> [[BatchInsert; 3]; 3] {
+    [0, 1, 2].map(|at| {
+        let mut batch = ["a", "b", "c"].map(|sk| BatchInsert::new("p", sk, "v"));
+        batch[at] = entry.clone();
+        batch
+    })
+}
+
+#[test]
+fn one_sibling_decides_what_an_item_holds() {
+    let among = |odd: Value, usual: Value| {
+        [0, 1, 2].map(|at| {
+            let mut values = vec![usual.clone(); 3];
+            values[at] = odd.clone();
+            Item {
+                token: "t".into(),
+                values,
+                etag: None,
+                expires: Vec::new(),
+            }
+        })
+    };
+    for item in among("other".into(), "same".into()) {
+        assert!(matches!(item.value(), Err(Error::Siblings { .. })));
+    }
+    for item in among("live".into(), Value::Tombstone) {
+        assert!(item.is_conflict() && !item.is_tombstone());
+        assert_eq!(item.value().unwrap().unwrap(), "live");
+    }
 }
 
 #[tokio::test]
@@ -63,13 +103,11 @@ async fn a_key_that_cannot_read_learns_from_the_answer_that_the_expiry_was_ignor
 #[tokio::test]
 async fn a_key_that_cannot_read_sends_no_condition_that_may_be_ignored() {
     let server = Server::start().await;
-    server.inject(&[Fault::Refuse(403, "AccessDenied")]);
-    let error = server
-        .bucket()
-        .write_batch(&[BatchInsert::new("p", "s", "v").if_absent()])
-        .await
-        .unwrap_err();
-    assert!(matches!(error, Error::AccessDenied(_)), "{error:?}");
+    for batch in among_plain_writes(&BatchInsert::new("p", "s", "v").if_absent()) {
+        server.inject(&[Fault::Refuse(403, "AccessDenied")]);
+        let error = server.bucket().write_batch(&batch).await.unwrap_err();
+        assert!(matches!(error, Error::AccessDenied(_)), "{error:?}");
+    }
     assert_eq!(server.store().count(), 0);
 }
 

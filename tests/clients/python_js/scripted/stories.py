@@ -1,9 +1,10 @@
 """Behaviours that need a certain answer at a certain time. Each runs for every client."""
 
-from itertools import pairwise
+import base64
+from itertools import pairwise, permutations
 
 from faults import FAULTS, Fault, Late, Raw, slow
-from node import EVENTS, STREAM, WATCHED, Attempt, Node, item_event
+from node import EVENTS, STREAM, WATCHED, Attempt, Node, event, item_event
 from store import Job, encode
 from trial import Client, step
 
@@ -120,6 +121,56 @@ def only_a_recorded_refusal_settles_a_lost_answer(client: Client) -> None:
     assert client.run(node, step("insert", "a", "x", token="t1")).last.error == "unknown"
 
 
+def doubt_outlasts_the_attempts_after_it(client: Client) -> None:
+    for between in ("refused", "unapplied", "foreign", "slow"):
+        for doubt in ("lost", "gateway"):
+            for correction in ("skewed", Fault(400, "RequestIdExpired"), Fault(400, "RequestIdTooNew")):
+                trial = client.run(Node([doubt, between, correction]), step("incr", "a"))
+                assert trial.last.result in (1, "unknown") and trial.node.store.live() == {"a": "1"}
+                assert len(ids(trial.node.attempts)) == 1
+
+        for call in (step("incr", "a"), step("insert", "a", "x", token="t1")):
+            for script in (["lost", between, "denied"], [between, "lost", "denied"], ["lost", *[between] * 99]):
+                assert client.run(Node(script), call, deadline=8).last.error == "unknown"
+
+        # A wait that began anew would take a second item, and lose the first.
+        trial = client.run(Node(["lost", between, slow(100)], ITEMS), step("take", wait=300))
+        assert trial.last.result in (["1"], "unknown") and [*trial.node.store.live()] == ["b", "c"]
+
+    for call in ("acquire", "take_jobs"):
+        for fault in ("refused", "unapplied"):
+            node = Node(["lost", *[fault] * 99], jobs=[Job("first")])
+            assert client.run(node, step(call, wait=3)).last.error == "unknown"
+
+
+def one_entry_decides_how_a_batch_is_repeated(client: Client) -> None:
+    plain = {"key": "a", "value": "x"}
+    covered = [{"key": "b", "value": "x", "token": "t2"}, {"key": "c", "value": "x", "token": "t3"}]
+    conditional = {"key": "new", "value": "x", "condition": "absent"}
+    for entries, error, changes in [
+        (covered, None, 2),
+        ([plain, *covered], "unknown", 1),
+        ([plain | {"expires_in": 5}, covered[0]], "unknown", 1),
+        ([conditional, *covered], None, 1),
+        ([conditional, plain, covered[0]], None, 1),
+    ]:
+        for ordered in permutations(entries):
+            trial = client.run(Node(["lost"], ITEMS), step("write", *ordered))
+            assert (trial.last.error, trial.node.store.changes) == (error, changes)
+
+
+def one_operation_makes_a_transaction_a_write(client: Client) -> None:
+    reads = [["check", "a"], ["get", "b"]]
+    for action in ("set", "delete", "pop", "incr", "touch", "enqueue"):
+        for at in range(3):
+            trial = client.run(Node(["lost"], ITEMS), step("transact", *reads[:at], [action, "c"], *reads[at:]))
+            assert (trial.last.error, trial.node.store.changes, len(trial.node.attempts)) == (None, 1, 2)
+
+    for ops in (reads, reads[:1], reads[1:]):
+        trial = client.run(Node(["lost", "denied"], ITEMS), step("transact", *ops))
+        assert trial.last.error == "denied" and ids(trial.node.attempts) == {None}
+
+
 def statuses_have_their_classes(client: Client) -> None:
     for fault, error in [
         (Fault(401, "Unauthorized"), "denied"),
@@ -219,10 +270,22 @@ def clock_and_region_are_corrected(client: Client) -> None:
             assert node.attempts[-1].at - node.attempts[0].at < 0.005, "a correction needs no pause"
             assert sum(attempt.request.body.count('"b"') for attempt in node.attempts) == 1, "it was not remembered"
 
+        # A revocation is dated by the same clock as the credentials that it ends.
+        node = Node()
+        node.clock_offset = offset * 10
+        client.run(node, step("get", "a"), step("revoke", "users/"), cold=True)
+        assert abs(node.attempts[-1].request.json["now"] / 1000 - node.wall - node.clock_offset) < 5
+
     node = Node()
     node.region = "elsewhere"
     assert client.run(node, step("incr", "a"), step("incr", "a"), cold=True).results == [1, 2]
     assert len(node.attempts) == 3
+
+
+def clock_and_region_are_corrected_in_one_call(client: Client) -> None:
+    node = Node()
+    node.region, node.clock_offset = "elsewhere", 7200
+    assert client.run(node, step("incr", "a"), step("incr", "a"), cold=True).results == [1, 2]
 
 
 def id_stays_although_the_clock_is_corrected(client: Client) -> None:
@@ -318,6 +381,15 @@ def every_write_sends_its_expiry(client: Client) -> None:
         assert [expiry_of(attempt.request.op) for attempt in node.attempts] == [expected] * len(calls)
         assert expiry_of(node.attempts[1].request.json["ops"][1]) == expected
 
+        # In a batch it stays with its entry, whatever else that has.
+        for own in ({}, {"token": "t1"}, {"condition": "absent"}):
+            entries = [{"key": key, "value": "x"} for key in "abc"]
+            entries[1] |= own | expiry
+            [attempt] = client.run(Node(), step("write", *entries)).node.attempts
+            assert [*map(expiry_of, attempt.request.json)] == [{}, expected, {}]
+            sent = attempt.request.json[1]
+            assert (sent.get("ct"), sent.get("if")) == (own.get("token"), own.get("condition"))
+
 
 def update_and_resolve_keep_the_latest_expiry(client: Client) -> None:
     for call, values, expires, expected in [
@@ -326,9 +398,18 @@ def update_and_resolve_keep_the_latest_expiry(client: Client) -> None:
         ("update", [None, "1"], [None, SOON], {"expires": SOON}),
         ("resolve", ["1", "2", "3"], [SOON, SOON + 9, SOON + 1], {"expires": SOON + 9}),
         ("resolve", ["1", "2"], [SOON, None], {}),
+        ("resolve", ["1", "2"], [None, SOON], {}),
+        ("resolve", ["1", "2", "3"], [SOON, None, SOON + 9], {}),
         ("resolve", [None, "1"], [None, SOON], {"expires": SOON}),
+        ("resolve", ["1", None, "2"], [SOON + 9, None, SOON], {"expires": SOON + 9}),
+        ("update", ["1", None], [SOON, None], {"expires": SOON}),
     ]:
-        for given, sent in [({}, expected), ({"expires_in": 5}, {"ttl": 5}), ({"expires_in": "never"}, {})]:
+        for given, sent in [
+            ({}, expected),
+            ({"expires_in": 5}, {"ttl": 5}),
+            ({"expires_at": SOON - 9}, {"expires": SOON - 9}),
+            ({"expires_in": "never"}, {}),
+        ]:
             node = Node()
             node.store.put("a", *values, expires=expires)
             assert not client.run(node, step(call, "a", **given)).last.error
@@ -348,6 +429,13 @@ def update_and_resolve_yield_to_a_faster_writer(client: Client) -> None:
     trial = client.run(overtaken("1"), step("update", "a", deletes=True))
     assert not trial.node.store.live() and len(trial.notes) == 2, "a deletion has its condition too"
     assert client.run(overtaken("1", "2"), step("resolve", "a")).node.store.live() == {"a": "theirs+1+2"}
+
+    # The item is missing when it is read, or has an expiry that the faster writer ends.
+    assert client.run(overtaken(), step("update", "a")).node.store.live() == {"a": "theirs+"}
+    node = Node([Late(2)])
+    node.store.put("a", "1", expires=[SOON])
+    node.plan(1, lambda: node.store.put("a", "theirs"))
+    assert not client.run(node, step("update", "a")).last.error and expiry_of(node.attempts[-1].request.op) == {}
 
     trial = client.run(Node([None, Fault(412, "PreconditionFailed")] * 99), step("update", "a"))
     assert trial.last.error == "precondition" and len(trial.notes) == 64 and 5 < trial.last.at < 64
@@ -390,6 +478,10 @@ def listings_keep_their_range_on_every_page(client: Client) -> None:
             ({"start": "b4", "end": "b1", "reverse": True}, "b4 b3 b2"),
             ({"start": "b1", "limit": 3}, "b1 b2 b3"),
             ({"limit": 4, "reverse": True}, "c b5 b4 b3"),
+            ({"prefix": "b", "start": "b3"}, "b3 b4 b5"),
+            ({"prefix": "b", "end": "b4", "limit": 5}, "b1 b2 b3"),
+            ({"prefix": "b", "start": "b3", "reverse": True}, "b3 b2 b1"),
+            ({"prefix": "b", "end": "b2", "reverse": True}, "b5 b4 b3"),
         ]:
             trial = client.run(Node(items=items), step(call, page_size=2, **options))
             assert trial.last.value == expected.split()
@@ -412,6 +504,38 @@ def takes_and_deletions_keep_their_range(client: Client) -> None:
     ]:
         trial = client.run(Node(items=ITEMS), call)
         assert (trial.last.result, "".join(trial.node.store.live())) == (result, left)
+
+    items = {key: key for key in ("a", "b1", "b2", "b3", "c")}
+    for bounds, gone in [
+        ({"start": "b3"}, ["b3", "c"]),
+        ({"end": "b2"}, ["a", "b1"]),
+        ({"start": "b1", "end": "b3"}, ["b1", "b2"]),
+        ({"prefix": "b", "start": "b2"}, ["b2", "b3"]),
+        ({"prefix": "b", "end": "b3"}, ["b1", "b2"]),
+    ]:
+        for call, script in [
+            (step("delete_range", **bounds), []),
+            (step("take", limit=9, **bounds), []),
+            # So does the second request of a wait.
+            (step("take", limit=9, wait=5, **bounds), [Raw('{"items": []}')]),
+        ]:
+            store = client.run(Node(script, items), call).node.store
+            assert sorted(items.keys() - store.live().keys()) == gone
+    trial = client.run(Node(items=items), step("take", start="b2", end="a", reverse=True, limit=9))
+    assert trial.last.value == ["b2", "b1"]
+
+    # An empty bound could select more than was meant, also beside a sound one.
+    sound = {"prefix": "b", "start": "b1", "end": "b3"}
+    ranges = [others | {name: ""} for name in sound for others in ({}, sound)]
+    trial = client.run(Node(), *(step(call, **bounds) for call in ("take", "delete_range") for bounds in ranges))
+    assert set(trial.results) == {"invalid"} and not trial.node.attempts
+
+
+def rate_limit_counts_costs_and_forgets_one_key(client: Client) -> None:
+    steps = step("hit", "ann"), step("hit", "ann", cost=2), step("hit", "bob", cost=2), step("hit", "ann", cost=3)
+    trial = client.run(Node(), *steps, step("forget_hits", "ann"), step("hit", "bob"), step("hit", "ann", cost=2))
+    assert trial.results == [[True, 1], [False, 0], [True, 0], "invalid", None, [False, 0], [True, 0]]
+    assert trial.node.attempts[2].request.op.items() >= {"sk": "bob/2/10000", "add": 2, "max": 2, "ttl": 10}.items()
 
 
 # --- Waits
@@ -549,6 +673,34 @@ def watch_resumes_from_the_last_complete_event(client: Client) -> None:
     assert trial.last.value == ["x", "d"] and cursors(trial.node) == ["a", "a", "b", "c"]
     assert all(attempt.request.json["prune"] for attempt in trial.node.attempts)
     assert trial.reported == ["unavailable"] * 3
+
+
+def prune_deletes_only_within_its_bounds(client: Client) -> None:
+    def fnv1a(key: str) -> bytes:
+        digest = 0xCBF29CE484222325
+        for byte in key.encode():
+            digest = (digest ^ byte) * 0x100000001B3 % 2**64
+        return digest.to_bytes(8)
+
+    # In the order of their bytes. UTF-16 has the last two the other way round.
+    keys = ["a", "b", "b1", "c", "c1", "é", "\uffee", "🦀"]
+    for after, upto, kept, deleted in [
+        (None, None, ["a", "c1", "🦀"], "b b1 c é \uffee"),
+        ("b", "c", [], "b1 c"),
+        ("b1", "c1", ["c"], "c1"),
+        (None, "b", ["b"], "a"),
+        ("\uffee", None, [], "🦀"),
+        ("c1", "\uffee", ["é"], "\uffee"),
+    ]:
+        keep = base64.b64encode(b"".join(map(fnv1a, kept))).decode()
+        node = Node([stream(event("prune", "a", pk="p", after=after, upto=upto, keep=keep))])
+        assert client.run(node, step("watch", 1, *keys, since="reset", prune=True)).last.value == [f"prune {deleted}"]
+
+
+def reset_for_an_unknown_reason_is_a_loss(client: Client) -> None:
+    resets = [event("reset", reason, pk="p", reason=reason) for reason in ("new", "expired", "lost", "novel")]
+    trial = client.run(Node([stream(*resets)]), step("watch", 4))
+    assert trial.last.value == ["reset new", "reset expired", "reset lost", "reset lost"]
 
 
 def watch_reconnects_after_silence_and_errors(client: Client) -> None:
@@ -774,6 +926,17 @@ def spent_job_becomes_a_dead_letter(client: Client) -> None:
     trial = client.run(Node(jobs=[Job("first"), Job("second")]), step("take_jobs", limit=2), max_attempts=1)
     assert trial.last.value == ["first#1"]
 
+    trial = client.run(Node(jobs=[Job("first"), Job("second")]), step("take_jobs", limit=2), max_attempts=2)
+    assert trial.last.value == ["first#1", "second#1"]
+
+    # Several in a row move, and so does a job that was extended, or that an iteration gives back.
+    trial = client.run(
+        Node(jobs=[Job("older", attempts=7), *jobs()]), step("work", 1, 15, then="retry"), max_attempts=2
+    )
+    assert trial.node.store.names("dead") == ["older", "spent", "last"] and not trial.node.store.names()
+    trial = client.run(Node(jobs=jobs()), step("take_jobs"), step("extend"), step("ack"), max_attempts=2)
+    assert trial.node.store.names("dead") == ["spent"] and not trial.node.store.names()
+
     # The wait goes on for its rest.
     trial = client.run(Node(jobs=[Job("spent", attempts=2, due=6)]), step("take_jobs", wait=10), max_attempts=2)
     assert trial.last.value == [] and 10 <= trial.last.at < 10.5
@@ -790,6 +953,13 @@ def failed_move_loses_no_job(client: Client) -> None:
         node = Node([*[None] * before, "denied"], jobs=[Job("last", attempts=1)])
         assert client.run(node, step("take_jobs"), step("retry"), max_attempts=2).last.error == "denied"
         assert node.store.names() == ["last"]
+
+    # Neither a second failure nor a move that succeeds lets a spent job run, or hides the first failure.
+    for script, dead in [([None, "denied"] * 2, []), ([None, "denied"], ["second"])]:
+        for others, result in [([], "denied"), ([Job("next")], ["next#1"])]:
+            node = Node(script, jobs=[Job("first", attempts=2), Job("second", attempts=2), *others])
+            assert client.run(node, step("take_jobs", wait=20), max_attempts=2).last.result == result
+            assert node.store.names("dead") == dead and {"first", "second"} <= {*node.store.names(), *dead}
 
     # Without another job, the error comes at once.
     node = Node([None, "denied"], jobs=[Job("spent", attempts=2)])
@@ -810,9 +980,15 @@ def stopped_worker_closes_its_take(client: Client) -> None:
         Node([Late(10)], jobs=[Job("first"), Job("second")]),
         Node([Late(10), "refused", "lost"], jobs=[Job("first"), Job("second")]),
         Node(["lost", slow(10)], jobs=[Job("first"), Job("second")]),
+        Node(["lost", "unapplied", "refused", slow(10)], jobs=[Job("first"), Job("second")]),
+        Node(["unapplied", "lost", slow(10)], jobs=[Job("first"), Job("second")]),
     ):
         assert client.run(node, stopped).last.value == [["first#1", True]]
         assert [job.attempts for job in node.store.jobs["p"].values()] == [0]
+
+    # Its last attempt is one like the others.
+    trial = client.run(Node([Late(10)], jobs=[Job("last", attempts=1)]), stopped, max_attempts=2)
+    assert trial.last.value == [["last#2", True]] and not trial.node.store.names("dead")
 
     # That job is renewed like any other.
     trial = client.run(Node([Late(10)], jobs=[Job("first")]), step("work", 9, 25, stop_after=3))
@@ -915,6 +1091,23 @@ def refused_pipeline_costs_no_attempt(client: Client) -> None:
         node = Node([fault], ITEMS)
         client.run(node, *rounds(1), beside=[rounds(1), *burst(step("get", "a"), 2, at=4)], renewable=True)
         assert round(node.sent("pipeline")[-1].at) == 4
+
+
+def each_call_of_a_failed_pipeline_has_its_own_doubt(client: Client) -> None:
+    calls = [(step("get", "a"), "denied"), (step("incr", "b"), "unknown"), (step("get_many", ["c"]), "denied")]
+    for fault in ("lost", "gateway", "unavailable", "portal"):
+        for ordered in permutations(calls):
+            beside = [[step("sleep", 1), call] for call, _ in ordered]
+            trial = client.run(Node([fault, *["denied"] * 9], ITEMS), beside=beside)
+            assert (
+                trial.results == [error for _, error in ordered] and trial.node.attempts[0].request.kind == "pipeline"
+            )
+
+    # One call's refusal is not that of its neighbours.
+    calls = [(step("incr", "a"), 2), (step("delete", "b", etag='"e1"'), "precondition"), (step("get", "c"), "3")]
+    for ordered in permutations(calls):
+        trial = client.run(Node(items=ITEMS), beside=[[step("sleep", 1), call] for call, _ in ordered])
+        assert trial.results == [result for _, result in ordered] and len(trial.node.attempts) == 1
 
 
 def pipeline_leaves_a_frozen_node(client: Client) -> None:

@@ -165,8 +165,7 @@ def transactions_follow_the_rules(client: Client) -> None:
     for call, result in [
         (step("set", "a", "x"), '"e4"'),
         (step("set_many", {"a": "x", "b": "y"}), ['"e4"', '"e5"']),
-        # Operations that only read stand before and after the one that writes.
-        (step("guarded_incr", "a", "b"), 3),
+        (step("transact", ["check", "a"], ["incr", "b"], ["get", "c"]), None),
         (step("create", "new", "x"), '"e4"'),
         (step("replace", "a", "x", etag='"e1"'), '"e4"'),
         (step("delete", "a"), True),

@@ -46,9 +46,9 @@ def set_when_calm(device: Device, values: dict) -> None:
     device.call("set", values)
 
 
-def claim(user: User, batch: str, wants: list[str], wait_ms: int) -> None:
+def claim(user: User, batch: str, wants: list[str], wait_ms: int, device: str = "another") -> None:
     fields = {"batch": batch, "number": 1, "time": 1, "instances": [], "left": [], "wants": wants, "waitMs": wait_ms}
-    user.partition.set("~copy/another", fields)
+    user.partition.set(f"~copy/{device}", fields)
     time.sleep(0.5)
 
 
@@ -165,6 +165,24 @@ def a_refusal_concerns_only_the_value_that_was_sent_and_hides_no_change(user: Us
     time.sleep(2)
     assert user.items()["count"] == ["21"]
 
+    # Nor does it matter that the two arrive together, or that the batch has an item that has not changed.
+    for count, keys in ((30, ["count", "other"]), (40, ["other", "count"])):
+        changes = dict.fromkeys(keys, str(count))
+        during_next_batch(device, lambda changes=changes: user.partition.set_many(changes), "full")
+        device.call("set", {"count": str(user.partition.get("count").json() + 1), "unchanged": str(count)})
+        time.sleep(1)
+        assert device.call("entries")["count"] == [str(count + 1)]
+        assert device.sync() == user.items()
+
+    # Of a batch that is refused whole, only the items that are still as they were sent count as refused.
+    for edited, refused in ("ab", "ba"):
+        set_when_calm(device, {})
+        during_next_batch(device, lambda edited=edited: device.call("set", {edited: "newer"}), "full")
+        device.call("set", dict.fromkeys("ab", edited))
+        time.sleep(1)
+        assert device.call("status")["refused"] == {refused: "InsufficientStorage"}
+        assert user.items()[edited] == ["newer"]
+
 
 @for_each_kind
 def a_quota_gives_up_only_the_items_that_cannot_fit_and_retries_when_room_is_freed(user: User, kind) -> None:
@@ -248,6 +266,22 @@ def a_device_asks_for_a_turn_after_two_losses_and_reports_the_fourth(user: User,
 
 
 @for_each_kind
+def a_device_asks_for_a_turn_only_at_the_item_that_it_has_lost_twice(user: User, kind) -> None:
+    def overtake(exchange: Exchange) -> None:
+        if is_batch(exchange) and losses:
+            user.partition.set_many(dict.fromkeys(losses.pop(0), f"theirs{clock.now}"))
+
+    device = kind()
+    device.link.any_fault = overtake
+    for twice, once in ("ab", "dc"):
+        losses = [[twice], [twice, once]]
+        set_when_calm(device, dict.fromkeys(sorted([twice, once]), "mine"))
+        time.sleep(3)
+        sent = [(keys_in(batch), receipt_in(batch).get("wants")) for batch in batches_of(device)]
+        assert sent[2:] == [([once], [twice]), ([twice], None)]
+
+
+@for_each_kind
 def a_device_that_has_asked_for_a_turn_does_not_wait_for_that_of_another(user: User, kind) -> None:
     def overtake(exchange: Exchange) -> None:
         if is_batch(exchange) and keys_in(exchange) and user.partition.get("count").json(0) < 20:
@@ -286,6 +320,16 @@ def the_turn_of_another_holds_back_its_item_for_at_most_thirty_seconds(user: Use
     device.call("set", {"wanted": "third"})
     claim(user, "fourth", [], 30_000)
     assert seconds_until_stored("third") <= 0.5
+
+    # The turns of two devices hold back the items of both, and the end of one leaves the other.
+    claim(user, "fifth", ["a", "b"], 30_000)
+    claim(user, "sixth", ["b", "c"], 30_000, device="third")
+    device.call("set", dict.fromkeys("abcd", "x"))
+    time.sleep(1)
+    assert user.items().keys() & {*"abcd"} == {"d"}
+    claim(user, "seventh", [], 0)
+    time.sleep(1)
+    assert user.items().keys() & {*"abcd"} == {"a", "d"}
 
 
 @for_each_kind
@@ -354,6 +398,53 @@ def a_doubted_batch_that_arrives_beside_the_next_counts_once(user: User, kind) -
     device.link.any_fault = cannot_cancel
     device.link.set_up(True)
     assert device.sync() == user.items() == {"count": ["111"]}
+
+
+@for_each_kind
+def whichever_of_two_doubted_batches_arrives_counts_once(user: User, kind) -> None:
+    device = kind()
+    for first in (0, 1):
+        device.sync()
+        before = user.partition.get("count").json(0)
+        faults = ["late", "full", "late"]
+        device.link.write_fault = lambda _, faults=faults: faults.pop(0) if faults else "full"
+        device.call("count")
+        wait_until("one is under way", lambda: device.link.late)
+        device.call("count", 10)
+        wait_until("both are doubted", lambda: device.call("status")["refused"])
+
+        assert len(device.link.late) == 2
+        device.link.deliver_late(device.link.late.pop(first))
+        device.link.release()
+        user.partition.incr("count", 100)
+        time.sleep(1)
+        assert device.call("entries") == {"count": [str(before + 111)]}
+        device.link.write_fault = lambda _: None
+        assert device.sync() == user.items() == {"count": [str(before + 111)]}
+
+
+@for_each_kind
+def a_long_run_of_changes_meets_its_edits_in_any_order(user: User, kind) -> None:
+    keys = [f"{number:02}" for number in range(40)]
+    user.partition.set_many(dict.fromkeys(keys, "old"))
+    device = kind()
+
+    # A node shuffles only within a group. These are sorted, but for one item that lies outside the first and the last.
+    def arrange(chunk: bytes) -> bytes:
+        events = chunk.split(b"\n\n")
+        places = [at for at, each in enumerate(events) if each.startswith(b"event: item") and b"~copy/" not in each]
+        items = sorted(events[at] for at in places)
+        for at, item in zip(places, items[1:20] + items[:1] + items[20:], strict=True):
+            events[at] = item
+        return b"\n\n".join(events)
+
+    device.sync()
+    device.link.set_up(False)
+    device.call("replace", "00", "mine old")
+    user.partition.set_many(dict.fromkeys(keys, "theirs"))
+    device.link.filter_events = arrange
+    device.link.set_up(True)
+    assert device.sync() == user.items() == {**dict.fromkeys(keys, ["theirs"]), "00": ["mine theirs"]}
 
 
 @for_each_kind
@@ -497,6 +588,13 @@ def an_expiry_that_is_reported_late_fails_one_batch_and_no_more(user: User, kind
     during_next_batch(device, lambda: user.partition.set("lasting", "theirs", expires_at=unix_time() + 5))
     device.call("replace", "lasting", "mine old")
     assert device.sync() == user.items() == {"item": ["new"], "lasting": ["mine theirs"], "soon": ["old"]}
+
+    # One batch fails for both reasons, and the change of one item does not hide the expiry of the other.
+    user.partition.set("item", "old", expires_at=unix_time() + 1)
+    during_next_batch(device, lambda: user.partition.set("lasting", "other"))
+    set_when_calm(device, {"item": "newer", "lasting": "mine"})
+    time.sleep(0.5)
+    assert [batch.status for batch in batches_of(device)] == [412, 200]
 
 
 @for_each_kind
