@@ -1,6 +1,7 @@
 //! Backups of a modelled cluster and of engines in memory, under virtual time. `tests/cluster` has the tests with real
 //! nodes.
 
+mod access;
 mod claims;
 mod clocks;
 mod disks;
@@ -9,6 +10,7 @@ mod formats;
 mod histories;
 mod leases;
 mod model;
+mod needs;
 mod nodes;
 mod races;
 mod repository;

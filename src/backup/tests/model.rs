@@ -271,7 +271,8 @@ impl Model {
             }
             Request::CreateKey(_) | Request::RestrictKey { .. } => encode(&true),
             Request::Configure(_) => encode(&Vec::<String>::new()),
-            Request::CreateBucket(_) | Request::SetOrigin(..) => panic!("the bucket exists"),
+            Request::CreateBucket(_) => encode(&true),
+            Request::SetOrigin(..) => encode(&()),
         }
     }
 

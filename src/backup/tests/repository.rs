@@ -530,7 +530,7 @@ async fn lost_changes_cost_only_their_bucket_and_the_error_names_the_nearest_bac
 }
 
 /// Sets the clock to so many seconds before the next midnight.
-fn before_midnight(seconds: u64) {
+pub(super) fn before_midnight(seconds: u64) {
     simulate_clocks(WallMs(
         (BackupTime::now().day() + 1) * 86_400_000 - seconds * 1000,
     ));
@@ -538,7 +538,7 @@ fn before_midnight(seconds: u64) {
 
 /// Thins all days but the last one, twice. Returns the backups that remain of each day, the newest
 /// first.
-async fn thinned(world: &World) -> Vec<Vec<BackupTime>> {
+pub(super) async fn thinned(world: &World) -> Vec<Vec<BackupTime>> {
     before_midnight(60);
     let retention = Retention {
         keep: Duration::from_secs(35 * 86_400),
