@@ -213,29 +213,36 @@ impl K2vClient {
 
     /// Sends a call, and returns a successful response before its body is read. A call that is
     /// refused for its time or region has had no effect, so it is signed with the server's and sent
-    /// once more, whatever the retry policy is.
+    /// again, once for each of the two, whatever the retry policy is.
     pub(super) async fn open(
         &self,
         http: &HttpClient,
         chosen: ChosenEndpoint<'_>,
         call: &Call,
     ) -> Result<Response<Incoming>, Error> {
-        match self.open_once(http, chosen, call).await {
-            Err(Error::ClockSkew(remote)) => {
-                let Some(server_time) = remote.server_time else {
-                    return Err(Error::ClockSkew(remote));
-                };
-                self.adopt_server_time(server_time);
+        let mut has_corrected_time = false;
+        let mut has_corrected_region = false;
+        loop {
+            match self.open_once(http, chosen, call).await {
+                Err(Error::ClockSkew(remote)) if !has_corrected_time => {
+                    let Some(server_time) = remote.server_time else {
+                        return Err(Error::ClockSkew(remote));
+                    };
+                    self.adopt_server_time(server_time);
+                    has_corrected_time = true;
+                }
+                Err(Error::WrongRegion(remote))
+                    if !has_corrected_region && !remote.region.is_empty() =>
+                {
+                    let Some(adopted) = &self.inner.signer.adopted_region else {
+                        return Err(Error::WrongRegion(remote));
+                    };
+                    adopted.get_or_init(|| remote.region);
+                    has_corrected_region = true;
+                }
+                opened => return opened,
             }
-            Err(Error::WrongRegion(remote)) if !remote.region.is_empty() => {
-                let Some(adopted) = &self.inner.signer.adopted_region else {
-                    return Err(Error::WrongRegion(remote));
-                };
-                adopted.get_or_init(|| remote.region);
-            }
-            opened => return opened,
         }
-        self.open_once(http, chosen, call).await
     }
 
     async fn open_once(
