@@ -7,7 +7,7 @@ use super::world::World;
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::cluster::request::{Description, Request};
 use crate::record::{decode, encode};
-use crate::repository::names::Name;
+use crate::repository::names::{Manifest, Name};
 use crate::{
     BackupError, BackupTime, ChangedItem, Cluster, PartitionFilter, Restore, RestoreCounts,
     RestoreMode, RestoreOptions, RestoreTime,
@@ -19,6 +19,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::ids::{BucketId, PartitionKey};
+use troupe_causality::MarkerKeys;
 use troupe_control::Permissions;
 
 const OTHER: BucketId = BucketId([9; 32]);
@@ -82,7 +83,7 @@ fn original() -> Catalog {
     Catalog {
         buckets: vec![bucket(BUCKET, "mail", "app"), bucket(TWIN, "twin", "peer")],
         keys: vec![app, access_key("peer")],
-        marker_keys: Some(postcard::from_bytes(&[1; 256]).unwrap()),
+        marker_keys: Some(MarkerKeys::default()),
         ..Catalog::default()
     }
 }
@@ -146,6 +147,7 @@ struct Asked {
     steps: Vec<&'static str>,
     created_keys: Vec<KeyEntry>,
     restricted_keys: Vec<KeyEntry>,
+    issued_ahead_ms: Option<u64>,
     writes: Vec<(BucketId, RestoreMode)>,
     /// Each bucket, and the one that it stems from.
     origins: Vec<(BucketId, BucketId)>,
@@ -159,7 +161,12 @@ impl Asked {
                 self.created_keys.push(key.clone());
                 "create key"
             }
-            Request::RestrictKey { key, .. } => {
+            Request::RestrictKey {
+                key,
+                issued_ahead_ms,
+                ..
+            } => {
+                self.issued_ahead_ms = *issued_ahead_ms;
                 self.restricted_keys.push(key.clone());
                 "restrict key"
             }
@@ -760,5 +767,84 @@ async fn a_name_means_the_bucket_that_had_it_in_the_backup_or_else_the_one_that_
             source,
             "{name}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_an_old_manifest_under_a_new_name_nor_a_lost_catalog_hides_a_revocation() {
+    let (world, time) = backed_up(original()).await;
+    let revoked = changed(REVOCATIONS[0].1);
+    world.create().await.unwrap();
+    show(&world.cluster, revoked.clone());
+    for _ in 0..2 {
+        world.create().await.unwrap();
+    }
+    let all: Vec<Manifest> = world.repository.manifests().try_collect().await.unwrap();
+    let options = options(None, time);
+
+    let catalog = Name::Catalog(all[0].run, all[0].contents);
+    world.repository.delete(&[catalog]).await.unwrap();
+    assert!(into_new_cluster(&world, &options).await.has_made(&revoked));
+
+    let now = BackupTime::now();
+    let forged = Manifest {
+        complete_until: now,
+        time: now,
+        ..all[2]
+    };
+    let [from, to] = [all[2], forged].map(|it| Name::Manifest(it).to_string().into());
+    world.store.copy(&from, &to).await.unwrap();
+    assert!(into_new_cluster(&world, &options).await.has_made(&revoked));
+}
+
+#[tokio::test(start_paused = true)]
+async fn credentials_are_revoked_up_to_the_later_time_of_the_chosen_and_the_newest_backup() {
+    for (chosen_ms, newest_ms) in [(Some(9), None), (Some(9), Some(1)), (Some(1), Some(9))] {
+        let (world, time) = backed_up(changed(|it| it.issued_ahead_ms = chosen_ms)).await;
+        show(&world.cluster, changed(|it| it.issued_ahead_ms = newest_ms));
+        world.create().await.unwrap();
+        for bucket in [None, Some("mail")] {
+            let asked = into_new_cluster(&world, &options(bucket, time)).await;
+            assert_eq!(asked.issued_ahead_ms, Some(9));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_of_everything_that_is_run_again_gives_the_same_settings_and_no_revoked_one() {
+    let settings: Change = |it| {
+        it.buckets[0].is_imported = true;
+        it.buckets[0].quotas.bytes_max = Some(7);
+        it.buckets[1].local_aliases = vec![("app".to_owned(), "theirs".to_owned())];
+    };
+    let (world, time) = backed_up(changed(settings)).await;
+    let mut later = changed(settings);
+    later.buckets[1].grants.clear();
+    later.keys[1].expires_ms = Some(5);
+    show(&world.cluster, later.clone());
+    world.create().await.unwrap();
+    let options = options(None, time);
+    assert!(into_new_cluster(&world, &options).await.has_made(&later));
+
+    let destination = Destination {
+        present: changed(settings),
+        ..Destination::default()
+    };
+    let asked = destination.restore(&world, &options).await.unwrap();
+    assert!(asked.created_keys.is_empty() && asked.restricted_keys == later.keys);
+    assert!(asked.configured == later.buckets);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bucket_brings_the_keys_that_have_a_grant_on_it_or_a_name_for_it_and_no_other() {
+    let (world, time) = backed_up(changed(|it| {
+        it.keys.push(access_key("namer"));
+        it.buckets[1].local_aliases = vec![("namer".to_owned(), "mine".to_owned())];
+    }))
+    .await;
+    for (name, keys) in [("mail", vec!["app"]), ("twin", vec!["peer", "namer"])] {
+        let asked = into_new_cluster(&world, &options(Some(name), time)).await;
+        assert!(asked.created_keys.iter().map(|key| &key.id).eq(&keys));
+        assert!(asked.restricted_keys == asked.created_keys);
     }
 }

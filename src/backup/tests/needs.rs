@@ -12,6 +12,7 @@ use futures_util::TryStreamExt;
 use object_store::ObjectStoreExt;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::time::timeout;
 use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::ids::PartitionKey;
 
@@ -24,9 +25,10 @@ fn small() -> World {
     world
 }
 
-/// Two continuous runs, of which the second inherits changes.
+/// Two continuous runs, of which the second inherits changes. One partition is large.
 async fn taken_over() -> World {
     let world = small();
+    (0..16).for_each(|item| world.cluster.set(key(9, item), Some(vec![1])));
     for _ in 0..2 {
         ship_changes(&world, 3).await;
     }
@@ -290,5 +292,99 @@ async fn each_mode_sends_only_the_chosen_partitions_and_only_an_exact_one_delete
             plan.await.unwrap().apply().await.unwrap();
             assert_eq!(target.items(), expected, "{filter:?}, {mode:?}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prune_deletes_nothing_whichever_object_the_newest_backup_lacks() {
+    let world = taken_over().await;
+    let newest = manifests(&world).await[0];
+    let mut names = needed(&world, newest).await;
+    names.remove(&Name::Manifest(newest));
+    for name in names {
+        let path = name.to_string().into();
+        let object = world.store.get(&path).await.unwrap().bytes().await.unwrap();
+        world.store.delete(&path).await.unwrap();
+        let before = stored(&world).await;
+        assert!(world.prune(0).await.is_err(), "{name}");
+        assert_eq!(stored(&world).await, before);
+        world.store.put(&path, object.into()).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn buckets_with_equal_digests_share_no_chunk() {
+    let world = taken_over().await;
+    let contents = world
+        .repository
+        .contents(manifests(&world).await[0])
+        .await
+        .unwrap();
+    let mut seen = BTreeSet::new();
+    for scan in contents.buckets.values() {
+        let Baseline { chunks, lists } = world
+            .repository
+            .get(Name::Items(scan.baseline))
+            .await
+            .unwrap();
+        assert!(!lists.is_empty());
+        assert!(chunks.into_iter().chain(lists).all(|id| seen.insert(id)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bucket_is_taken_from_the_newest_backup_that_holds_it_unless_it_was_deleted_since() {
+    let mut world = small();
+    let mut times = Vec::new();
+    for bucket in ["", "twin", "mail"] {
+        world.options.buckets = bucket.split_whitespace().map(str::to_owned).collect();
+        times.push(world.create().await.unwrap().time);
+    }
+    let chosen = async |world: &World, bucket: Option<&str>| {
+        let options = RestoreOptions {
+            bucket: bucket.map(str::to_owned),
+            partitions: PartitionFilter::All,
+            into: None,
+            at: None,
+            mode: RestoreMode::Missing,
+            revives_access: false,
+        };
+        let target = Model::new(0);
+        let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
+        plan.await.map(|restore| restore.report().time)
+    };
+    for (bucket, time) in [None, Some("twin"), Some("mail")].into_iter().zip(&times) {
+        assert_eq!(chosen(&world, bucket).await.unwrap(), *time);
+    }
+    assert_eq!(world.verify().await.all_as_of, Some(times[1]));
+
+    world.cluster.has_twin.set(false);
+    world.options.buckets.clear();
+    let last = world.create().await.unwrap().time;
+    let refused = chosen(&world, Some("twin")).await;
+    assert!(matches!(refused, Err(BackupError::NotInBackup { .. })));
+    assert_eq!(world.verify().await.all_as_of, Some(last));
+}
+
+#[tokio::test(start_paused = true)]
+async fn backups_that_omit_a_bucket_do_not_pass_for_fresh_or_replace_the_last_of_all() {
+    for has_whole in [false, true] {
+        let world = small();
+        let whole = match has_whole {
+            true => Some(world.create().await.unwrap().time),
+            false => None,
+        };
+        world.cluster.has_flooded_bucket.set(true);
+        assert!(
+            timeout(Duration::from_secs(10), world.ship(1))
+                .await
+                .is_err()
+        );
+        world.expire_leases().await;
+
+        world.prune(0).await.unwrap();
+        let found = world.verify().await;
+        assert!(found.newest_intact > whole && found.faults.is_empty());
+        assert_eq!(found.all_as_of, whole);
     }
 }

@@ -1,5 +1,6 @@
 //! The node's side, on engines in memory: odd requests, odd buckets, and which node ships.
 
+use super::world::recipient;
 use crate::catalog::{BucketEntry, KeyEntry};
 use crate::cluster::request::{Keys, Request};
 use crate::record::{Record, RecordValue, encode};
@@ -326,6 +327,53 @@ fn one_node_ships_and_another_takes_over_when_that_is_cut_off() {
             _ = join_all(runs) => panic!("they run for ever"),
             () = story => {}
         }
+    });
+}
+
+#[test]
+fn a_node_ships_with_its_settings_and_reports_a_repository_that_refuses_them() {
+    with_nodes(1, 1, async |cluster| {
+        let node = &cluster.nodes[0];
+        create_mail(node).await;
+        let folder = tempfile::tempdir().unwrap();
+        let location = RepositoryLocation::Folder(folder.path().join("backups"));
+        let first_failure = async |recipient, has_plain_secrets| {
+            let status = Progress::new(BackupStatus::starting());
+            let backup = ContinuousBackup {
+                service: service(node),
+                location: location.clone(),
+                recipient,
+                options: BackupOptions {
+                    has_plain_secrets,
+                    ..BackupOptions::default()
+                },
+                interval: Duration::from_secs(5),
+                status: status.clone(),
+            };
+            tokio::select! {
+                () = backup.run() => panic!("it runs for ever"),
+                () = until(|| status.get().lag().is_some() || status.get().failure.is_some()) => {}
+            }
+            status.get().failure
+        };
+
+        for (recipient, has_plain_secrets, expected) in [
+            (None, false, (false, false)),
+            (None, true, (false, true)),
+            (Some(recipient()), false, (true, true)),
+        ] {
+            assert_eq!(first_failure(recipient, has_plain_secrets).await, None);
+            let repository = Repository::open(&location, None).await.unwrap();
+            let contents = repository.newest_shipped().await.unwrap().unwrap().contents;
+            assert_eq!((contents.is_encrypted, contents.has_secrets), expected);
+        }
+
+        let refusal = BackupError::WouldBePlain.to_string();
+        assert_eq!(first_failure(None, true).await, Some(refusal));
+
+        std::fs::rename(folder.path().join("backups"), folder.path().join("away")).unwrap();
+        assert!(first_failure(Some(recipient()), false).await.is_some());
+        assert!(!folder.path().join("backups").exists());
     });
 }
 
