@@ -42,6 +42,10 @@ const WORKER = `
   import { once } from 'node:events'
   import { Bucket, Queue } from 'troupe-k2v'
   for await (const job of new Queue(Bucket.fromEnv().partition(process.argv[1])).jobs()) {
+    if (process.argv[2]) {
+      const other = new Queue(Bucket.fromEnv().partition(process.argv[2]))
+      for await (const _ of other.jobs({ signal: AbortSignal.timeout(50) }));
+    }
     console.log('started')
     await once(process.stdin, 'data')
     await job.ack()
@@ -51,7 +55,8 @@ test('SIGTERM lets the running job finish', { skip: Boolean(globalThis.Deno) }, 
   const items = Bucket.fromEnv().partition(crypto.randomUUID())
   const queue = new Queue(items, { lease: 600 })
   for (const job of ['first', 'second']) await queue.put(job)
-  const worker = spawn('node', ['--input-type=module', '-e', WORKER, items.key], {
+  // A second loop, over an empty queue, ends before the signal.
+  const worker = spawn('node', ['--input-type=module', '-e', WORKER, items.key, `${items.key}/2`], {
     stdio: ['pipe', 'pipe', 'inherit'],
   })
   await once(worker.stdout, 'data')
