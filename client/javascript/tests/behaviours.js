@@ -339,6 +339,13 @@ const behaviours = {
     })
     await fails(LockLost, () => new Lock(items, 'broken').hold(() => items.delete('broken')))
     equal(await renewed, [true, true])
+
+    // Work that blocks the event loop ends before any timer can tell that its lease is over.
+    const block = () => {
+      const end = performance.now() + 550
+      while (performance.now() < end);
+    }
+    await fails(LockLost, () => new Lock(items, 'blocked', { lease: 0.5 }).hold(block))
   },
 
   async queue_redelivers_until_acknowledged({ items }) {

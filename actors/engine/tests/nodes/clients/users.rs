@@ -28,7 +28,7 @@ struct SignOut {
 
 /// Only Bob has a subject. It is spelt like his prefix, so that both items are in one shard.
 fn subject_of(user: &str) -> Option<Subject> {
-    (user == "bob/").then(|| user.parse().unwrap())
+    (user == "bob/").then(|| user.parse().expect("it is a valid subject"))
 }
 
 /// What a revocation of `user` names.
