@@ -38,19 +38,19 @@ const REVOCATIONS: [(&str, Change); 11] = [
     ("grant", |it| it.buckets[0].grants.clear()),
     ("second bucket", |it| it.buckets[1].grants.clear()),
     ("read", |it| {
-        it.buckets[0].grants[0].permissions.read = false
+        it.buckets[0].grants[0].permissions.read = false;
     }),
     ("write", |it| {
-        it.buckets[0].grants[0].permissions.write = false
+        it.buckets[0].grants[0].permissions.write = false;
     }),
     ("owner", |it| {
-        it.buckets[0].grants[0].permissions.owner = false
+        it.buckets[0].grants[0].permissions.owner = false;
     }),
     ("read prefix", |it| {
-        it.buckets[0].grants[0].read_prefix = prefix("a")
+        it.buckets[0].grants[0].read_prefix = prefix("a");
     }),
     ("write prefix", |it| {
-        it.buckets[0].grants[0].write_prefix = prefix("a")
+        it.buckets[0].grants[0].write_prefix = prefix("a");
     }),
 ];
 
@@ -413,7 +413,7 @@ async fn a_continuous_backup_records_each_change_of_keys_and_settings() {
         ("alias", |it| it.buckets[0].aliases.push("post".to_owned())),
         ("quota", |it| it.buckets[0].quotas.items_max = Some(1)),
         ("limit", |it| {
-            it.keys[0].limits.stored_bytes = 1.try_into().ok()
+            it.keys[0].limits.stored_bytes = 1.try_into().ok();
         }),
         ("clock", |it| it.issued_ahead_ms = Some(7)),
     ];

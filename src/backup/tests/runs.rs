@@ -55,7 +55,7 @@ async fn no_backup_is_written_after_the_node_has_changed_its_cluster_or_the_time
     assert!(error.contains("joined another cluster"), "{error}");
 
     describe(&world.cluster, |_, description| {
-        description.now_ms += 60_000
+        description.now_ms += 60_000;
     });
     let error = world.create().await.unwrap_err().to_string();
     assert!(error.contains("time has gone back"), "{error}");
@@ -234,7 +234,7 @@ async fn a_restore_revokes_credentials_that_only_a_later_backup_knows_to_be_date
     world.cluster.keys.borrow_mut().push(access_key("app"));
     let chosen = world.create().await.unwrap().time;
     describe(&world.cluster, |_, it| {
-        it.catalog.issued_ahead_ms = Some(77)
+        it.catalog.issued_ahead_ms = Some(77);
     });
     let last = world.create().await.unwrap().time;
 

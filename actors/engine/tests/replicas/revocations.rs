@@ -23,7 +23,7 @@ const USERS: [&str; 3] = ["", "/", "@/"];
 /// All partitions for an empty text, a subject after `@`, and otherwise a prefix.
 fn named(user: &str) -> User {
     match user.strip_prefix('@') {
-        Some(subject) => User::Subject(subject.parse().unwrap()),
+        Some(subject) => User::Subject(subject.parse().expect("it is a valid subject")),
         None => User::of_prefix(PartitionKey::new(user).ok()),
     }
 }
