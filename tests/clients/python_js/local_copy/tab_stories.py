@@ -64,6 +64,24 @@ def a_conflict_that_waits_is_forgotten_if_the_store_loses_its_side(user: User, k
 
 
 @for_each_kind
+def a_backup_with_a_conflict_that_waits_does_not_repeat_its_edit(user: User, kind) -> None:
+    device = kind()
+    device.sync()
+    device.link.set_up(False)
+    device.call("count")
+    user.partition.set("count", "10")
+    reopen(device, merge=None)
+    device.link.set_up(True)
+    device.sync()
+    backup = device.back_up()
+
+    reopen(device, merge="words")
+    assert device.sync() == user.items() == {"count": ["11"]}
+    device.restart(backup)
+    assert device.sync() == user.items() == {"count": ["11"]}
+
+
+@for_each_kind
 def a_merge_that_a_later_release_adds_gets_the_old_siblings_once(user: User, kind) -> None:
     keys = [f"{number:03}" for number in range(210)]
     for value in "12":
