@@ -3,8 +3,11 @@
 use super::repository::filled;
 use super::world::{IDENTITY, World, private_keys, recipient};
 use crate::cluster::request::Request;
+use crate::repository::names::Name;
 use crate::{BackupError, Recipient, Repository, RepositoryLocation};
 use age::secrecy::ExposeSecret;
+use futures_util::TryStreamExt;
+use object_store::ObjectStoreExt;
 use std::fs;
 use tempfile::TempDir;
 
@@ -138,6 +141,51 @@ async fn only_the_cluster_and_key_of_the_backups_replace_a_lost_object_repositor
             .await
             .unwrap();
         assert_eq!(fs::read(&marker).unwrap(), intact);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_intact_manifest_keeps_a_repository_with_its_cluster_and_key() {
+    for intact in 0..3 {
+        for is_marker_lost in [true, false] {
+            let mut world = filled(1);
+            world.use_keys(None, Some(recipient()));
+            for _ in 0..3 {
+                world.create().await.unwrap();
+            }
+
+            let manifests = world.repository.manifests().map_ok(Name::Manifest);
+            let mut damaged: Vec<Name> = manifests.try_collect().await.unwrap();
+            damaged.remove(intact);
+            if is_marker_lost {
+                world.repository.delete(&[Name::Repository]).await.unwrap();
+            } else {
+                damaged.push(Name::Repository);
+            }
+            for name in damaged {
+                let path = name.to_string().into();
+                world.store.put(&path, "damaged".into()).await.unwrap();
+            }
+
+            let case = format!("manifest {intact} is intact, marker lost: {is_marker_lost}");
+            world.use_keys(None, None);
+            let refused = world.claim().await;
+            assert!(matches!(refused, Err(BackupError::WouldBePlain)), "{case}");
+            world.use_keys(None, Some(new_recipient()));
+            let refused = world.claim().await;
+            assert!(matches!(refused, Err(BackupError::OtherKey(_))), "{case}");
+
+            world.use_keys(None, Some(recipient()));
+            let mut stranger = world.copy();
+            stranger.cluster.id.0[0] ^= 1;
+            stranger.use_keys(None, Some(recipient()));
+            let refused = stranger.claim().await;
+            assert!(
+                matches!(refused, Err(BackupError::OtherCluster(_))),
+                "{case}"
+            );
+            world.claim().await.unwrap();
+        }
     }
 }
 

@@ -6,16 +6,16 @@ use crate::cluster::request::{Keys, Request};
 use crate::record::{Record, RecordValue, encode};
 use crate::repository::names::RunId;
 use crate::{
-    BackupError, BackupOptions, BackupRequest, BackupService, BackupStatus, Cluster, ClusterAccess,
-    ContinuousBackup, Meter, PartitionFilter, Repository, RepositoryLocation, Restore, RestoreMode,
-    RestoreOptions,
+    BackupError, BackupOptions, BackupRequest, BackupService, BackupStatus, ChangedItem, Cluster,
+    ClusterAccess, ContinuousBackup, Meter, PartitionFilter, Repository, RepositoryLocation,
+    Restore, RestoreCounts, RestoreMode, RestoreOptions,
 };
 use futures_util::future::join_all;
 use std::time::Duration;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{PartitionKey, SortKey};
 use troupe_base::job::Progress;
-use troupe_causality::{Context, MarkerKeys};
+use troupe_causality::{Context, MarkerKeys, Value};
 use troupe_control::{Command, ControlError, Limits, Quotas};
 use troupe_replication::{BackupHistory, ClusterHistory};
 use troupe_test_engines::{BUCKET, Node, until, with_nodes};
@@ -168,6 +168,103 @@ fn a_node_restores_only_sorted_records_and_only_into_an_open_bucket() {
             BackupError::NoSuchBucket(_)
         ));
         assert!(cluster.values(0, "a").await.unwrap().is_empty());
+    });
+}
+
+/// The state of an item, in a backup or in the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum State {
+    Absent,
+    Deleted,
+    Expired,
+    Holds(&'static str),
+}
+
+impl State {
+    fn values(self, expired_ms: u64) -> Vec<Option<RecordValue>> {
+        let value = |text: &str, expires_ms| RecordValue {
+            bytes: text.into(),
+            expires_ms,
+        };
+        match self {
+            State::Absent => Vec::new(),
+            State::Deleted => vec![None],
+            State::Expired => vec![Some(value("expired", Some(expired_ms)))],
+            State::Holds(text) => vec![Some(value(text, None))],
+        }
+    }
+
+    fn text(self) -> Option<&'static str> {
+        match self {
+            State::Holds(text) => Some(text),
+            State::Absent | State::Deleted | State::Expired => None,
+        }
+    }
+}
+
+#[test]
+fn each_mode_adds_overwrites_and_deletes_only_what_it_promises() {
+    use RestoreMode::{Exact, Missing, Replace};
+    use State::{Absent, Deleted, Expired, Holds};
+    let states = [Absent, Deleted, Expired, Holds("one"), Holds("two")];
+    let pairs = states.map(|a| states.map(|b| (a, b))).concat();
+
+    with_nodes(1, 1, async |cluster| {
+        create_mail(&cluster.nodes[0]).await;
+        let service = service(&cluster.nodes[0]);
+        let restore = async |mode, key: &str, values| {
+            let request = Request::Write {
+                bucket: BUCKET,
+                mode,
+                is_dry_run: false,
+                records: vec![Record {
+                    partition: PartitionKey::new("pk").unwrap(),
+                    sort_key: SortKey::new(key).unwrap(),
+                    values,
+                }],
+            };
+            let answer: (RestoreCounts, Vec<ChangedItem>) =
+                Cluster(&service).ask(request).await.unwrap();
+            answer.0
+        };
+
+        for mode in [Missing, Replace, Exact] {
+            let key = |saved, live| format!("{mode:?} of {saved:?} over {live:?}");
+            let expired_ms = wall_now().0 + 10_000;
+            for &(saved, live) in pairs.iter().filter(|(_, live)| *live != Absent) {
+                let key = key(saved, live);
+                if live == Deleted {
+                    restore(Exact, &key, Holds("one").values(expired_ms)).await;
+                }
+                restore(Exact, &key, live.values(expired_ms)).await;
+            }
+            tokio::time::sleep(Duration::from_secs(20)).await;
+
+            for &(saved, live) in &pairs {
+                let key = key(saved, live);
+                let counts = restore(mode, &key, saved.values(expired_ms)).await;
+                let before = live.text();
+                let after = match mode {
+                    Missing => before.or(saved.text()),
+                    Replace => saved.text().or(before),
+                    Exact => saved.text(),
+                };
+
+                let item = cluster.item(0, &key).await.unwrap();
+                let values = item.values();
+                let held: Vec<_> = values.into_iter().filter_map(Value::bytes).collect();
+                assert_eq!(held, after.map(str::as_bytes).as_slice(), "{key}");
+
+                let expected = match (before, after) {
+                    _ if before == after => (0, 0, 0),
+                    (None, _) => (1, 0, 0),
+                    (_, Some(_)) => (0, 1, 0),
+                    (_, None) => (0, 0, 1),
+                };
+                let reported = (counts.added, counts.changed, counts.deleted);
+                assert_eq!(reported, expected, "{key}");
+            }
+        }
     });
 }
 
