@@ -323,5 +323,8 @@ for (;;) {
   const plan = await nodes.ask('next')
   clock.now = 0
   clock.timers.clear()
+  // The pauses are random, and a trial that fails has to fail again. This is Lehmer's generator.
+  let state = JSON.stringify(plan).length * 7919
+  Math.random = () => (state = (state * 48_271) % 0x7fff_ffff) / 0x7fff_ffff
   await runTrial(plan)
 }

@@ -10,6 +10,7 @@ import inspect
 import itertools
 import json
 import math
+import random
 import selectors
 import signal
 import socket
@@ -484,6 +485,8 @@ def main() -> None:
     while True:
         plan = nodes.ask("next")
         CLOCK.now = nodes.began_at
+        # The pauses are random, and a trial that fails has to fail again.
+        random.seed(json.dumps(plan))
         trial = Trial(nodes, client == "asyncio", plan["options"])
         tasks = [trial.run(task, steps) for task, steps in enumerate(plan["tasks"])]
         if client == "asyncio":

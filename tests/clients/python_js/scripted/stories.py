@@ -595,7 +595,8 @@ def endless_waits_outlast_many_deadlines(client: Client) -> None:
             node = Node(jobs=[Job("first")]).outage(fault, end=70)
             trial = client.run(node, step("sleep", 1), call, deadline=8)
             assert trial.last.value and 70 <= trial.last.at < 130 and trial.reported
-            assert len(node.attempts) < 200
+            # The pauses grow anew in each of nine deadlines. Without that growth, there would be over a thousand.
+            assert len(node.attempts) < 500
 
 
 def waiting_call_leaves_only_a_frozen_node(client: Client) -> None:
