@@ -73,6 +73,7 @@ is_installed() { # PACKAGE
         libfaketime) compgen -G '/usr/lib/*/faketime/libfaketime.so.1' ;;
         prometheus) command -v prometheus && command -v promtool ;;
         systemd) command -v systemd-analyze ;;
+        xz-utils) command -v xz ;;
         nodejs) command -v node ;;
         node-typescript) command -v tsc ;;
         node-aws4) node -e 'require("aws4")' ;;

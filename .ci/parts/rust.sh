@@ -109,8 +109,8 @@ one_build() {
     local package
     features_of --workspace >"$scratch/workspace"
     features_of --edges no-dev >"$scratch/others"
-    # The harness has no tests of its own.
-    for package in $(cargo tree --locked --workspace --depth 0 --prefix none | cut -d ' ' -f 1 | grep -vx troupe-harness); do
+    # The harness and the benchmark's application have no tests of their own.
+    for package in $(cargo tree --locked --workspace --depth 0 --prefix none | cut -d ' ' -f 1 | grep -vxE 'troupe-(harness|bench-application)'); do
         features_of --package "$package"
     done >>"$scratch/others"
     ! sort -u "$scratch/others" | grep -vxFf "$scratch/workspace" \
