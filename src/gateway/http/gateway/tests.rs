@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep};
 use troupe_base::ids::NodeId;
 use troupe_base::job::Stop;
 use troupe_control::{Command, LimitChanges};
+use troupe_quorum::message::transaction::OperationResult;
 
 fn gateway_of(scene: &Scene) -> Rc<Gateway> {
     Rc::new(Gateway {
@@ -230,6 +231,26 @@ async fn an_answer_that_outgrows_the_reservation_of_its_request_is_counted_too()
     let get = r#"{"ops":[{"sk":"0","get":true}]}"#;
     check_is_counted(&scene, "/app/p?transact", get, "results").await;
     check_is_counted(&scene, "/app/p?take", "{}", "items").await;
+}
+
+#[actix_rt::test]
+async fn a_line_that_outgrows_the_reservation_of_its_entry_is_counted_until_it_is_sent() {
+    // The value stands for any stored data that a leader returns and no reservation foresees.
+    const BYTES: usize = 4 * PIPELINE_ENTRY_BYTES;
+    let result = OperationResult {
+        values: vec![troupe_causality::Value::Bytes(vec![0; BYTES].into())],
+        ..OperationResult::default()
+    };
+    tokio::time::pause();
+    let scene = Scene::with_leader_that_answers(vec![result]).await;
+    let get = json!({ "pk": "p", "transact": { "ops": [{ "sk": "a", "get": true }] } });
+
+    let mut answer = serve(&scene, &scene.grant(CALLER, Access::Write), &[get]).await;
+    assert_eq!(next_lines(&mut answer).await, json!([[0, 200]]));
+    let counted = scene.service.requests.taken();
+    assert!(counted >= (BYTES * 4 / 3) as u64, "{counted}");
+    drop(answer);
+    assert_eq!(scene.service.requests.taken(), 0);
 }
 
 #[actix_rt::test]

@@ -2,6 +2,7 @@
 //! virtual.
 
 use super::item_version::TOKEN_HEADER;
+use super::quotas::{LimitedCaller, end_reservation, reserve};
 use super::request::parse;
 use super::{
     Admitted, Outcome, Service, delete_batch, insert_batch, pipeline, poll_range, read_batch,
@@ -23,7 +24,8 @@ use actix_web::HttpResponse;
 use actix_web::body::{BoxBody, MessageBody, to_bytes};
 use actix_web::http::Method;
 use actix_web::test::TestRequest;
-use futures_util::future::{LocalBoxFuture, join, poll_immediate};
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, LocalBoxFuture, join, poll_immediate};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::cell::OnceCell;
@@ -31,7 +33,7 @@ use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use troupe_base::clock::{simulate_clocks, wall_now};
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey};
@@ -40,9 +42,12 @@ use troupe_base::limits::{PAGE_ITEMS_MAX, VALUE_BYTES_MAX_DEFAULT, *};
 use troupe_causality::Context;
 use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use troupe_control::{Command, Control, ControlOptions, KeyId};
+use troupe_quorum::message::encode;
+use troupe_quorum::message::transaction::{OperationResult, RequestOutcome};
 use troupe_replication::Replicas;
+use troupe_replication::quota::WriteDemand;
 use troupe_shard::{
-    BatchPart, ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, WriteError,
+    BatchPart, ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, UnknownCause, WriteError,
 };
 use troupe_store::Epoch;
 use troupe_store::committer::CommitterHandle;
@@ -51,7 +56,7 @@ use troupe_test_kit::layouts::held_by;
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_test_kit::no_peers::NoPeers;
 use troupe_test_kit::store::memory_store;
-use troupe_transport::{Peers, Services, Subsystem};
+use troupe_transport::{PeerService, Peers, Refusal, Services, Subsystem};
 
 pub(crate) const NODE: NodeId = NodeId([1; 32]);
 
@@ -148,6 +153,28 @@ impl Scene {
         (nodes.map(start), network)
     }
 
+    /// A node without shards, whose only peer answers every transaction with `results`.
+    pub(crate) async fn with_leader_that_answers(results: Vec<OperationResult>) -> Scene {
+        let service = Scene::with_items(0).await.service;
+        let network = MemoryNetwork::new();
+        let leader = NodeId([2; 32]);
+        let answer = FixedAnswer(encode(&RequestOutcome::Ok(results)).into());
+        let services = Services::default().with(Subsystem::Replication, Arc::new(answer));
+        network.start(leader, 1, services);
+        network.start(NODE, 1, Services::default());
+
+        let peers: Peers = network.node(NODE);
+        let (shards, _) = start_shards(NODE, &peers);
+        let layout = held_by(&[leader]);
+        let (replicas, _) = Replicas::new(NODE, shards, peers, Arc::new(move || layout.clone()));
+        Scene {
+            service: Service {
+                replicas,
+                ..service
+            },
+        }
+    }
+
     /// Writes `items` values of `bytes` each into a partition, under the sort keys 0, 1, and so on.
     pub(crate) async fn fill(&self, partition: &str, items: usize, bytes: usize) {
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new(partition).unwrap());
@@ -227,6 +254,22 @@ impl Scene {
         Grant::new(&control, &requester, "app", access).unwrap()
     }
 
+    /// Gives [`CALLER`] a quota.
+    async fn limit_stored_bytes(&self, bytes: u64) {
+        let limits = troupe_control::LimitChanges {
+            stored_bytes: Some(bytes.try_into().ok()),
+            ..Default::default()
+        };
+        let limit = Command::UpdateKey {
+            id: CALLER,
+            name: None,
+            expires_ms: None,
+            may_create_buckets: None,
+            limits,
+        };
+        self.service.control.change(limit).await.unwrap();
+    }
+
     pub(crate) async fn revoke(&self) {
         self.service
             .control
@@ -260,6 +303,19 @@ impl Scene {
         }
         (stream, events)
     }
+}
+
+/// A peer that gives one answer to all requests.
+struct FixedAnswer(Bytes);
+
+impl PeerService for FixedAnswer {
+    fn serve(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        Box::pin(std::future::ready(Ok(self.0.clone())))
+    }
+
+    fn on_tell(&self, _: NodeId, _: Bytes) {}
+
+    fn link(&self, _: NodeId, _: bool) {}
 }
 
 fn start_shards(node: NodeId, peers: &Peers) -> (Shards, CommitterHandle) {
@@ -331,7 +387,7 @@ async fn provisioned_control(committer: CommitterHandle) -> Control {
 pub(crate) async fn next_chunk(stream: &mut BoxBody) -> (u64, String) {
     let asked = Instant::now();
     let chunk = std::future::poll_fn(|context| Pin::new(&mut *stream).poll_next(context));
-    let chunk = tokio::time::timeout(60 * MINUTE, chunk)
+    let chunk = timeout(60 * MINUTE, chunk)
         .await
         .expect("the stream is silent");
     (
@@ -359,18 +415,7 @@ async fn a_deletion_whose_key_is_revoked_after_its_admission_deletes_nothing() {
 async fn sign_outs_change_nothing_in_the_control_plane_and_fill_no_more_than_their_allowance() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
-    let limits = troupe_control::LimitChanges {
-        stored_bytes: Some(1024.try_into().ok()),
-        ..Default::default()
-    };
-    let limit = Command::UpdateKey {
-        id: CALLER,
-        name: None,
-        expires_ms: None,
-        may_create_buckets: None,
-        limits,
-    };
-    scene.service.control.change(limit).await.unwrap();
+    scene.limit_stored_bytes(1024).await;
     let changes = scene.service.control.changes();
     let sign_out = async |key, user: usize| {
         // Both kinds fill the one allowance.
@@ -508,7 +553,7 @@ async fn a_watch_that_finds_no_quorum_ends_with_an_error_instead_of_ready() {
         json!({ "partitions": ["p"], "lastEventId": "AAAA" }),
     ] {
         let answer = site.admit(OWNER, "/app?watch", &query).await.await.unwrap();
-        let events = tokio::time::timeout(10 * MINUTE, to_bytes(answer.into_body())).await;
+        let events = timeout(10 * MINUTE, to_bytes(answer.into_body())).await;
         let events = String::from_utf8(events.expect("it ends").unwrap().into()).unwrap();
         assert!(events.contains("ServiceUnavailable"), "{query}: {events}");
         assert!(!events.contains("event: ready"), "{query}: {events}");
@@ -519,18 +564,7 @@ async fn a_watch_that_finds_no_quorum_ends_with_an_error_instead_of_ready() {
 async fn a_write_whose_key_is_revoked_while_it_waits_for_its_quota_stores_nothing() {
     tokio::time::pause();
     let scene = Scene::with_items(0).await;
-    let limits = troupe_control::LimitChanges {
-        stored_bytes: Some(100_000.try_into().ok()),
-        ..Default::default()
-    };
-    let limit = Command::UpdateKey {
-        id: CALLER,
-        name: None,
-        expires_ms: None,
-        may_create_buckets: None,
-        limits,
-    };
-    scene.service.control.change(limit).await.unwrap();
+    scene.limit_stored_bytes(100_000).await;
 
     let put = scene
         .admit_as(Method::PUT, CALLER, "/app/p?sort_key=a", &json!(1))
@@ -538,6 +572,104 @@ async fn a_write_whose_key_is_revoked_while_it_waits_for_its_quota_stores_nothin
     scene.revoke().await;
     assert_eq!(put.await.unwrap_err().code(), "AccessDenied");
     assert_eq!(scene.items().await, 0);
+}
+
+#[actix_rt::test]
+async fn a_failed_write_keeps_its_room_in_a_quota_only_while_it_may_still_be_stored() {
+    const BYTES: usize = 60_000;
+    tokio::time::pause();
+    let write = ItemWrite {
+        partition: Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap()),
+        sort_key: SortKey::new("failed").unwrap(),
+        context: Context::empty(),
+        value: troupe_causality::Value::Bytes(vec![0; BYTES].into()),
+    };
+    let unknown = || WriteError::Unknown(UnknownCause::Remote);
+
+    for (failure, may_be_stored) in [
+        (ApiError::Write(unknown()), true),
+        (ApiError::TransactionUnknown(unknown()), true),
+        (ApiError::PartlyWritten, true),
+        (ApiError::Write(WriteError::NoCoordinator), false),
+        (ApiError::Transaction { rule: "be valid" }, false),
+    ] {
+        // The quota has room for one such write.
+        let scene = Scene::with_items(0).await;
+        scene.limit_stored_bytes(100_000).await;
+        let caller = LimitedCaller::of(&scene.grant(CALLER, Access::Write), &scene.service.control);
+        let demand = || WriteDemand::of_writes([&write]);
+        let room = reserve(caller, &scene.service.replicas, demand).await;
+        let failure = end_reservation::<()>(room.unwrap(), Err(failure)).unwrap_err();
+
+        let value = json!("x".repeat(BYTES));
+        let put = async || {
+            let answer = scene.admit_as(Method::PUT, CALLER, "/app/p?sort_key=a", &value);
+            let answer = answer.await.await;
+            answer.err().map(|error| error.code().to_owned())
+        };
+        if may_be_stored {
+            sleep(Duration::from_secs(WRITE_TIMEOUT_S - 1)).await;
+            assert_eq!(put().await.as_deref(), Some("QuotaExceeded"), "{failure:?}");
+            sleep(Duration::from_secs(2)).await;
+        }
+        assert_eq!(put().await, None, "{failure:?}");
+    }
+}
+
+#[actix_rt::test]
+async fn a_leader_that_answers_with_too_few_results_leaves_the_outcome_unknown() {
+    tokio::time::pause();
+    let scene = Scene::with_leader_that_answers(vec![OperationResult::default()]).await;
+    let set = json!({ "sk": "a", "set": "" });
+    let transact = async |ops: Value| {
+        let body = json!({ "ops": ops });
+        scene.admit(OWNER, "/app/p?transact", &body).await.await
+    };
+    assert_eq!(transact(json!([set])).await.unwrap().status(), 200);
+
+    let answer = transact(json!([set, { "sk": "b", "if": "absent" }])).await;
+    let error = answer.unwrap_err();
+    assert!(matches!(error, ApiError::TransactionUnknown(_)), "{error}");
+    let response = error.response("garage", "/app/p");
+    assert_eq!(response.status(), 503);
+    assert!(!response.headers().contains_key("x-troupe-applied"));
+}
+
+#[actix_rt::test]
+async fn a_delete_batch_that_loses_its_quorum_between_two_steps_says_whether_it_has_begun() {
+    const ITEMS: usize = PAGE_ITEMS_MAX + 1;
+    let ([site, ..], network) = Scene::three_sites().await;
+    let others = [2, 3].map(|number| NodeId([number; 32]));
+
+    // Each step takes a round trip: a page is read, then deleted, and then the next one is read.
+    for (steps, left) in [(1, ITEMS), (2, 1), (3, 1)] {
+        let pk = format!("p{steps}");
+        site.fill(&pk, ITEMS, 1).await;
+        sleep(MINUTE).await;
+
+        // The last step ends while the call is held, so the next one is refused before it begins.
+        let queries = json!([{ "partitionKey": pk }]);
+        let mut answer = site.admit(OWNER, "/app?delete", &queries).await;
+        let held = timeout(ROUND_TRIP * steps - ROUND_TRIP / 2, &mut answer).await;
+        assert!(held.is_err(), "it has ended within {steps} steps");
+        sleep(ROUND_TRIP).await;
+        for other in others {
+            network.sever(NODE, other);
+        }
+        let error = answer.await.unwrap_err();
+        for other in others {
+            reconnect(&network, other);
+        }
+        sleep(MINUTE).await;
+
+        let (listing, _) = site.timed("/app?search", &queries).await;
+        assert_eq!(listed(&listing)[0].1, left, "{steps}: {error}");
+        match error {
+            ApiError::Write(error) if left == ITEMS => assert!(error.is_certainly_not_stored()),
+            ApiError::PartlyDeleted if left < ITEMS => {}
+            other => panic!("{steps}: {other:?}"),
+        }
+    }
 }
 
 /// Calls that delete all `items` of the partition `pk`, each with its name.
