@@ -846,3 +846,34 @@ fn selected(catalog: &Catalog, options: &BackupOptions) -> Result<Vec<BucketId>,
         .filter(|bucket| named.is_empty() || named.contains(bucket));
     Ok(buckets.map(|bucket| bucket.id).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Retention;
+    use crate::tests::repository_of_two_backups;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_audit_passes_over_a_pruned_backup_and_goes_on_with_the_next() {
+        let repository = repository_of_two_backups().await;
+        let manifests: Vec<Manifest> = repository.manifests().try_collect().await.unwrap();
+        let [newer, older]: [Manifest; 2] = manifests.try_into().unwrap();
+        let newest = Cell::new(Some(older));
+        let mut audit = pin!(audit(&repository, &newest));
+
+        let retention = Retention {
+            keep: Duration::ZERO,
+            thin: None,
+        };
+        let pruned = crate::prune(&repository, retention, false, &Meter::default()).await;
+        assert_eq!(pruned.unwrap().deleted_backups, 1);
+        let ended = timeout(2 * HEARTBEAT, &mut audit).await;
+        assert!(ended.is_err(), "{ended:?}");
+
+        newest.set(Some(newer));
+        let lost = Name::Catalog(newer.run, newer.contents);
+        repository.delete(&[lost]).await.unwrap();
+        let ended = timeout(2 * HEARTBEAT, audit).await.unwrap();
+        assert!(matches!(ended, Err(BackupError::Missing(_))), "{ended:?}");
+    }
+}

@@ -17,3 +17,5 @@ mod repository;
 mod runs;
 mod seeds;
 mod world;
+
+pub(crate) use races::repository_of_two_backups;

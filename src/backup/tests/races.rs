@@ -2,11 +2,14 @@
 //! batches that ended before the backup began and none that began after its time. It holds beside
 //! writers, other backups, prunes and interruptions.
 
-use super::model::{Flaw, Model};
-use super::world::World;
-use crate::{BackupError, BackupTime, PartitionFilter};
+use super::model::{Flaw, Model, key};
+use super::repository::filled;
+use super::world::{World, slow};
+use crate::{BackupError, BackupTime, PartitionFilter, Repository};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use troupe_test_kit::effort::tried;
 
 const SEEDS: u64 = 30;
@@ -67,7 +70,7 @@ async fn work(world: &World, lifetime: Duration) {
             );
         }
     };
-    let began = tokio::time::Instant::now();
+    let began = Instant::now();
     let write = async {
         while began.elapsed() < lifetime {
             cluster.write_random_batch(8, 12).await;
@@ -116,4 +119,66 @@ async fn each_flaw_breaks_the_promise() {
         }
         panic!("no seed catches {flaw:?}");
     }
+}
+
+/// The older backup has objects that the newer one does not need.
+async fn two_backups() -> World {
+    let world = filled(1);
+    world.create().await.unwrap();
+    world.cluster.set(key(0, 0), None);
+    world.create().await.unwrap();
+    world
+}
+
+pub(crate) async fn repository_of_two_backups() -> Repository {
+    two_backups().await.repository
+}
+
+#[tokio::test(start_paused = true)]
+async fn verify_reports_no_fault_whenever_a_prune_deletes_beside_it() {
+    /// The time of each request to the repository.
+    const STEP: Duration = Duration::from_millis(15);
+    let original = two_backups().await;
+    let with_copy_of_repository = || {
+        let store = Arc::new(original.store.fork());
+        World {
+            repository: slow(&store, None, None),
+            store,
+            ..original.copy()
+        }
+    };
+
+    let alone = with_copy_of_repository();
+    let began = Instant::now();
+    let objects = alone.verify().await.objects;
+    let verifying = began.elapsed();
+    alone.prune(0).await.unwrap();
+    let pruning = began.elapsed() - verifying;
+
+    // A prune ends with its deletions. Its end comes at each step of the verification.
+    let mut seen = BTreeSet::new();
+    let starts = (0..).map(|steps| STEP * steps);
+    for start in starts.take_while(|start| *start <= verifying) {
+        let world = with_copy_of_repository();
+        let prune = async {
+            sleep(verifying).await;
+            world.prune(0).await.unwrap()
+        };
+        let verify = async {
+            sleep(pruning + start).await;
+            world.verify().await
+        };
+        let (pruned, found) = tokio::join!(prune, verify);
+
+        assert_eq!(pruned.deleted_backups, 1);
+        assert!(
+            found.faults.is_empty() && !found.has_fault_since && found.has_intact_since,
+            "{start:?}: {found:?}"
+        );
+        seen.insert((found.objects == objects, found.backups));
+    }
+    assert!(
+        seen.contains(&(true, 1)) && seen.contains(&(false, 1)),
+        "no backup was pruned after its objects were listed, or none before: {seen:?}"
+    );
 }
