@@ -608,6 +608,17 @@ const behaviours = {
     await fails(InvalidRequest, () => writer.delegate({ expiresIn: 600, prefix: key }))
   },
 
+  async key_that_cannot_read_sets_deletes_and_enqueues(fixture) {
+    const { kv, key, items } = fixture
+    const credentials = await kv.delegate({ expiresIn: 600, prefix: key, read: false, write: true })
+    const blind = fixture.open({ credentials }).partition(key)
+    await blind.setMany({ a: 'v', b: 'v' })
+    await blind.delete('a')
+    await fails(Denied, () => blind.pop('b'))
+    equal(await collect(items.keys()), ['b'])
+    await new Queue(blind).put('job')
+  },
+
   async stuck_dead_letter_holds_up_no_job(fixture) {
     const { kv, key, items } = fixture
     const prefix = `${key}/dead`

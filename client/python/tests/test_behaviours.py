@@ -534,10 +534,15 @@ class Behaviours(ClusterTest):
         self.assertEqual(plain("GET", writer[self.key + "/ann/notes"].presign("a")), "1")
         self.assertEqual(reader[self.key + "/ann/notes"].get("a").text(), "1")
         self.assertRaises(k2v.Denied, reader[self.key + "/ann/notes"].set, "a", "2")
-        blind = self.open(key=self.kv.delegate(expires_in=600, prefix=self.key, read=False, write=True))[self.key]
-        self.assertEqual((blind.set("a", "1").etag, blind.delete("a")), ("", None))
-        self.assertRaises(k2v.Denied, blind.pop, "a")
         self.assertRaises(k2v.InvalidRequest, writer.delegate, expires_in=600, prefix=self.key)
+
+    def test_key_that_cannot_read_sets_deletes_and_enqueues(self) -> None:
+        blind = self.open(key=self.kv.delegate(expires_in=600, prefix=self.key, read=False, write=True))[self.key]
+        blind.set_many({"a": "v", "b": "v"})
+        self.assertEqual((blind.set("a", "1").etag, blind.delete("a")), ("", None))
+        self.assertRaises(k2v.Denied, blind.pop, "b")
+        self.assertEqual(list(self.items.keys()), ["b"])
+        self.make(k2v.Queue, partition=blind).put("job")
 
     def test_stuck_dead_letter_holds_up_no_job(self) -> None:
         name = self.key + "/dead"

@@ -185,20 +185,6 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
             await self.serve(2)
             self.assertEqual(await self.outcomes(calls), [0, 1, 2])
 
-    async def test_refused_entries_leave_the_others_alone(self) -> None:
-        calls = self.additions(5)
-        request = await self.request()
-        error = {"code": "Refused", "message": ""}
-        request.answer(
-            request.line(0, status=429, headers={"retry-after": "3600"}, body=error)
-            + request.line(1, status=403, body=error)
-            + request.line(2, status=503, body=error)
-            + b'{"index":3,"alone":true}\n'
-            + request.line(4)
-        )
-        await self.serve(2)
-        self.assertEqual(await self.outcomes(calls), [k2v.SlowDown, k2v.Denied, 2, 3, 4])
-
     async def test_a_refusal_of_the_request_is_that_of_each_call(self) -> None:
         calls = self.additions(2)
         (await self.request()).answer(b'{"code": "RevokedToken", "message": ""}', 403)

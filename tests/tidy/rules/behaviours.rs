@@ -18,20 +18,27 @@ struct TestFile {
     path: &'static str,
     /// What precedes the name of a test on its line.
     opening: &'static str,
-    /// What tells a test from another function, further on in that line.
-    mark: &'static str,
+    /// What ends the head of a function, which begins with that name.
+    closing: &'static str,
+    /// Tells a test from another function by its head.
+    is_test: fn(&str) -> bool,
 }
 
-const fn file(path: &'static str, opening: &'static str, mark: &'static str) -> TestFile {
+/// A file whose tests have heads of one line.
+const fn file(path: &'static str, opening: &'static str, is_test: fn(&str) -> bool) -> TestFile {
     TestFile {
         path,
         opening,
-        mark,
+        closing: "\n",
+        is_test,
     }
 }
 
+fn is_scripted(head: &str) -> bool {
+    head.contains("(client: Client) -> None")
+}
+
 const ON_A_CLUSTER: &[&str] = &["The behaviours", "Behaviours that some clients lack"];
-const SCRIPTED_MARK: &str = "(client: Client) -> None";
 
 const SUITES: &[Suite] = &[
     Suite {
@@ -40,21 +47,33 @@ const SUITES: &[Suite] = &[
         files: &[file(
             "client/python/tests/test_behaviours.py",
             "def test_",
-            "",
+            |_| true,
         )],
     },
     Suite {
         client: "JavaScript",
         sections: ON_A_CLUSTER,
         files: &[
-            file("client/javascript/tests/behaviours.js", "async ", "_"),
-            file("client/javascript/tests/behaviours.test.js", "test(", ""),
+            file("client/javascript/tests/behaviours.js", "async ", |head| {
+                head.contains('_')
+            }),
+            file(
+                "client/javascript/tests/behaviours.test.js",
+                "test(",
+                |_| true,
+            ),
         ],
     },
     Suite {
         client: "Rust",
         sections: ON_A_CLUSTER,
-        files: &[file("tests/rust_client/behaviours.rs", "async fn ", "")],
+        files: &[TestFile {
+            path: "tests/rust_client/behaviours.rs",
+            opening: "async fn ",
+            closing: "{",
+            // A behaviour gets its partition, and returns nothing.
+            is_test: |head| head.contains("&Partition") && !head.contains("->"),
+        }],
     },
     Suite {
         client: "the scripted nodes",
@@ -63,12 +82,12 @@ const SUITES: &[Suite] = &[
             file(
                 "tests/clients/python_js/scripted/stories.py",
                 "def ",
-                SCRIPTED_MARK,
+                is_scripted,
             ),
             file(
                 "tests/clients/python_js/scripted/sweeps.py",
                 "def ",
-                SCRIPTED_MARK,
+                is_scripted,
             ),
         ],
     },
@@ -114,10 +133,9 @@ fn check(suite: &Suite, sources: &[Source]) -> Vec<String> {
         }
     }
 
-    // Rust's behaviours cannot be told from its other functions.
     let unlisted = tests
         .iter()
-        .filter(|test| client != "Rust" && rows.iter().all(|(name, _)| name != test));
+        .filter(|test| rows.iter().all(|(name, _)| name != test));
     complaints.extend(unlisted.map(|name| format!("{PAGE}: list the test `{name}` of {client}")));
     complaints
 }
@@ -147,9 +165,16 @@ fn tests(text: &str, file: &TestFile) -> Vec<String> {
         }),
         _ => rest.split('(').next().map(str::to_owned),
     };
-    text.lines()
-        .filter_map(|line| line.trim_start().strip_prefix(file.opening))
-        .filter(|rest| rest.contains(file.mark))
+    let line_starts = text.match_indices('\n').map(|(at, _)| at + 1);
+    std::iter::once(0)
+        .chain(line_starts)
+        .filter_map(|at| {
+            text[at..]
+                .trim_start_matches(' ')
+                .strip_prefix(file.opening)
+        })
+        .filter_map(|rest| rest.split(file.closing).next())
+        .filter(|head| (file.is_test)(head))
         .filter_map(name)
         .collect()
 }
@@ -183,4 +208,25 @@ fn a_missing_test_an_unlisted_one_and_a_missing_reason_are_found() {
         .map(|complaint| format!("{PAGE}: {complaint}"))
     );
     assert_eq!(rule(&sources[1..]).len(), SUITES.len());
+}
+
+#[test]
+fn an_unlisted_behaviour_in_rust_is_found_and_other_functions_are_not() {
+    let page = "\n## The behaviours\n| `listed` | a |";
+    let tests = [
+        "async fn listed(partition: &Partition) {}",
+        "async fn short(_: &Partition, bucket: &Bucket) {}",
+        "async fn wrapped(\n    partition: &Partition,\n) {}",
+        "async fn text(\n    partition: &Partition,\n) -> String {}",
+        "async fn kill(cluster: &mut Cluster) {}",
+    ];
+    let rust = &SUITES[2];
+    let sources = [
+        Source::new(PAGE, page),
+        Source::new(rust.files[0].path, &tests.join("\n")),
+    ];
+    assert_eq!(
+        check(rust, &sources),
+        ["short", "wrapped"].map(|name| format!("{PAGE}: list the test `{name}` of Rust"))
+    );
 }

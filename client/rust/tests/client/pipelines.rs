@@ -280,16 +280,6 @@ async fn after_an_end_at_any_byte_exactly_the_calls_with_a_whole_line_are_done()
 }
 
 #[tokio::test]
-async fn a_call_that_is_told_to_ask_alone_does_so_without_spending_an_attempt() {
-    let node = Node::start().await;
-    let bucket = node.bucket();
-    let _calls = ["a", "large"].map(|sk| get(&bucket, sk));
-    let lines = line(0, "A") + "{\"index\":1,\"alone\":true}\n";
-    node.accept().await.answer(&lines).await;
-    assert_eq!(node.accept().await.target(), "/b/p?sort_key=large");
-}
-
-#[tokio::test]
 async fn each_call_learns_why_the_request_was_not_sent() {
     let bucket = Node::start().await.bucket();
     for outcome in join_all(["a", "b"].map(|sk| get(&bucket, sk))).await {

@@ -69,3 +69,5 @@ class Raw:
     body: str | tuple[str | float, ...]
     status: int = 200
     content_type: str = "application/json"
+    length: int | None = None
+    """What the head announces. A shorter body breaks off."""

@@ -198,7 +198,8 @@ class Node:
             return
         if isinstance(fault, Raw):
             pieces = [fault.body] if isinstance(fault.body, str) else fault.body
-            yield self._head(fault.status, {"content-type": fault.content_type})
+            length = {} if fault.length is None else {"content-length": fault.length}
+            yield self._head(fault.status, {"content-type": fault.content_type, **length})
             yield from pieces
             return
         if request.kind == "watch" and name in (None, "cut"):

@@ -1,6 +1,7 @@
 """Behaviours that need a certain answer at a certain time. Each runs for every client."""
 
 import base64
+import json
 from itertools import pairwise, permutations
 
 from faults import FAULTS, Fault, Late, Raw, slow
@@ -1109,6 +1110,37 @@ def each_call_of_a_failed_pipeline_has_its_own_doubt(client: Client) -> None:
     for ordered in permutations(calls):
         trial = client.run(Node(items=ITEMS), beside=[[step("sleep", 1), call] for call, _ in ordered])
         assert trial.results == [result for _, result in ordered] and len(trial.node.attempts) == 1
+
+
+def refusal_of_a_pipeline_may_break_off(client: Client) -> None:
+    beside = [[step("sleep", 1), call] for call in (step("get", "a"), step("incr", "b"))]
+    for status in (400, 403, 429, 503):
+        node = Node([Raw('{"code":"Acc', status, length=99)], ITEMS)
+        assert client.run(node, beside=beside).results == ["1", 3]
+        [pipeline], [repetition] = node.sent("pipeline"), node.sent("transact")
+        assert repetition.request.id in pipeline.request.body
+
+    # The entries may have run before a 503, so a later refusal does not settle the write.
+    node = Node([Raw('{"code":"Ser', 503, length=99), *["denied"] * 9], ITEMS)
+    assert client.run(node, beside=beside).results == ["denied", "unknown"]
+
+
+def each_line_of_a_pipeline_is_the_answer_of_its_call(client: Client) -> None:
+    def answer(*lines: dict) -> Raw:
+        texts = (json.dumps({"index": index, **line}, separators=(",", ":")) for index, line in enumerate(lines))
+        return Raw("".join(f"{text}\n" for text in texts), content_type="application/x-ndjson")
+
+    def refusal(status: int, code: str, headers: dict | None = None) -> dict:
+        return {"status": status, "headers": headers or {}, "body": {"code": code, "message": code}}
+
+    denied, alone = refusal(403, "AccessDenied"), {"alone": True}
+    lines = [refusal(429, "SlowDown", {"retry-after": "3600"}), denied, refusal(503, "ServiceUnavailable"), alone]
+    trial = client.run(Node([answer(*lines)]), beside=burst(step("incr", "n"), 4))
+    assert sorted(map(str, trial.results)) == ["1", "2", "denied", "slow_down"]
+
+    # A call that is told to ask alone has all five attempts left.
+    trial = client.run(Node([answer(denied, alone), *["unapplied"] * 4], ITEMS), beside=burst(step("get", "a"), 2))
+    assert sorted(trial.results) == ["1", "denied"] and len(trial.node.sent("get")) == 5
 
 
 def pipeline_leaves_a_frozen_node(client: Client) -> None:
