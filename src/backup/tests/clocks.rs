@@ -1,6 +1,7 @@
 //! Clocks that are wrong for a while. They change the times of backups, but not their order.
 
 use super::model::{Model, key};
+use super::repository::filled;
 use super::world::World;
 use crate::catalog::KeyEntry;
 use crate::repository::names::{Manifest, Name};
@@ -324,4 +325,23 @@ async fn a_continuous_backup_gains_the_values_that_a_clock_ahead_had_hidden() {
         }
         assert_eq!(world.restored(None).await.unwrap()[&key(1, 1)], [7]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scan_that_is_under_way_when_a_clock_is_corrected_begins_again() {
+    // This scan takes over a second, and passes the first partition early.
+    let world = filled(200);
+    set_clock(5);
+    let correct = async {
+        sleep(Duration::from_millis(500)).await;
+        set_clock(3);
+        world.cluster.show_again(key(0, 9), vec![7]);
+    };
+    let (shipped, ()) = tokio::join!(world.ship(2), correct);
+
+    // A round that spans the correction ends its run.
+    if shipped.is_err() {
+        world.ship(2).await.unwrap();
+    }
+    assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
 }

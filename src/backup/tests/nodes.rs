@@ -1,7 +1,7 @@
 //! The node's side, on engines in memory: odd requests, odd buckets, and which node ships.
 
 use super::world::recipient;
-use crate::catalog::{BucketEntry, KeyEntry};
+use crate::catalog::{BucketEntry, GrantEntry, KeyEntry};
 use crate::cluster::request::{Keys, Request};
 use crate::record::{Record, RecordValue, encode};
 use crate::repository::names::RunId;
@@ -16,7 +16,7 @@ use troupe_base::clock::wall_now;
 use troupe_base::ids::{PartitionKey, SortKey};
 use troupe_base::job::Progress;
 use troupe_causality::{Context, MarkerKeys, Value};
-use troupe_control::{Command, ControlError, Limits, Quotas};
+use troupe_control::{Command, ControlError, Limits, Permissions, Quotas};
 use troupe_replication::{BackupHistory, ClusterHistory};
 use troupe_test_engines::{BUCKET, Node, until, with_nodes};
 
@@ -168,6 +168,39 @@ fn a_node_restores_only_sorted_records_and_only_into_an_open_bucket() {
             BackupError::NoSuchBucket(_)
         ));
         assert!(cluster.values(0, "a").await.unwrap().is_empty());
+    });
+}
+
+#[test]
+fn a_restore_changes_no_prefix_of_a_permission_that_a_key_holds() {
+    with_nodes(1, 1, async |cluster| {
+        let node = &cluster.nodes[0];
+        let service = service(node);
+        let ask = async |request| Cluster(&service).ask::<bool>(request).await.unwrap();
+        create_mail(node).await;
+        ask(Request::CreateKey(access_key())).await;
+
+        let held = PartitionKey::new("ann/").ok();
+        for prefix in [held.clone(), None, PartitionKey::new("bob/").ok()] {
+            let grant = GrantEntry {
+                key: access_key().id,
+                permissions: Permissions {
+                    owner: false,
+                    ..Permissions::ALL
+                },
+                read_prefix: prefix.clone(),
+                write_prefix: prefix,
+            };
+            ask(Request::Configure(BucketEntry {
+                grants: vec![grant],
+                ..BucketEntry::new(BUCKET, "mail".to_owned())
+            }))
+            .await;
+
+            let control = node.control.snapshot();
+            let prefixes = control.key(&access_key().id).unwrap().prefixes(BUCKET);
+            assert_eq!((&prefixes.read, &prefixes.write), (&held, &held));
+        }
     });
 }
 
