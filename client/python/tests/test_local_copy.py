@@ -144,6 +144,15 @@ class WithoutANode(unittest.TestCase):
         self.file.write_bytes(self.file.read_bytes()[:5000])
         self.assertRaisesRegex(k2v.InvalidRequest, "copy.db", k2v.LocalCopy.erase_all, self.folder)
 
+    def test_a_damaged_file_does_not_keep_the_other_copies_on_the_device(self) -> None:
+        for name in ("before.db", "copy.db", "later.db"):
+            self.open(self.folder / name).close()
+        self.file.write_bytes(self.file.read_bytes()[:5000])
+
+        with self.assertRaisesRegex(k2v.InvalidRequest, "copy.db.*Delete the file"):
+            k2v.LocalCopy.erase_all(self.folder, discard_unsent=True)
+        self.assertEqual([*self.folder.glob("*.db")], [self.file])
+
     def test_errors_name_the_path_and_a_tilde_is_the_home(self) -> None:
         self.file.write_text("no database" * 100)
         for path in (self.file, self.folder / "missing/copy.db"):

@@ -25,12 +25,15 @@ export async function listStored(user) {
 export async function eraseStored(user, discardUnsent) {
   if (!discardUnsent) checkSent(await listStored(user))
 
+  // One damaged database must not leave the user's other copies on the device.
+  const failures = []
   for (const { name, partitionKey } of await databasesOf(user)) {
     await Disk.eraseNamed(name, ({ unsent }) => {
       // Another tab may have made an edit since the first check.
       if (!discardUnsent) checkSent([{ partitionKey, unsent }])
-    })
+    }).catch((error) => failures.push(error))
   }
+  if (failures.length) throw failures[0]
 }
 
 /** Throws if any of these copies has unsent edits. */

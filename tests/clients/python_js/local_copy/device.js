@@ -214,6 +214,16 @@ const application = {
 
   eraseAll: (user, discardUnsent) => LocalCopy.eraseAll({ user, discardUnsent }),
 
+  /** The first database cannot be opened. Returns the name of the error. */
+  eraseAllBesideDamage(user) {
+    const { open } = indexedDB
+    indexedDB.open = () => {
+      indexedDB.open = open
+      throw new DOMException('', 'UnknownError')
+    }
+    return LocalCopy.eraseAll({ user, discardUnsent: true }).catch((error) => error.name)
+  },
+
   stored: async () => (await indexedDB.databases()).length > 0,
 }
 

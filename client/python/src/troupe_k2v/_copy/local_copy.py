@@ -109,6 +109,9 @@ class LocalCopy:
         If any has unsent edits, it raises `Conflict` with the code `Unsent` and removes none, unless it is told to
         discard them. An edit that another process makes during the call has the same effect, except that copies without
         unsent edits may be gone by then.
+
+        A file that cannot be read stays, and `InvalidRequest` names it. It may have unsent edits, so the others are
+        erased only with `discard_unsent`.
         """
         arguments.check("discard_unsent", discard_unsent, bool)
         stored.erase_all(Path(folder).expanduser().resolve(), discard_unsent)

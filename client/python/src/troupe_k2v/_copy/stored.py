@@ -21,11 +21,8 @@ class StoredCopy:
 
 
 def list_all(folder: Path) -> list[StoredCopy]:
-    with _naming(folder):
-        files = sorted(path for path in folder.iterdir() if path.is_file()) if folder.exists() else []
-
     copies = []
-    for path in files:
+    for path in _files(folder):
         with _naming(path):
             if state := saved_state_in(path):
                 copies.append(StoredCopy(path, state.partition_key, state.unsent))
@@ -33,18 +30,20 @@ def list_all(folder: Path) -> list[StoredCopy]:
 
 
 def erase_all(folder: Path, discard_unsent: bool) -> None:
-    copies = list_all(folder)
     if not discard_unsent:
-        _check_sent(copies)
+        _check_sent(list_all(folder))
 
-    for copy in copies:
+    # One damaged file must not leave the user's other copies on the device.
+    failures = []
+    for path in _files(folder):
         try:
-            with _naming(copy.path), closing(Disk(copy.path.resolve(), copy.partition_key)) as disk:
-                erase(disk, discard_unsent, disk.close)
-        except InvalidRequest as error:
-            # Another process that signs out has erased it first.
+            _erase_file(path, discard_unsent)
+        except K2VError as error:
+            # `Closed`: another process that signs out has erased it first.
             if error.code != "Closed":
-                raise
+                failures.append(error)
+    if failures:
+        raise failures[0]
 
 
 def erase(disk: Disk, discard_unsent: bool, close: Callable[[], None]) -> None:
@@ -61,6 +60,18 @@ def erase(disk: Disk, discard_unsent: bool, close: Callable[[], None]) -> None:
     disk.lock_path.unlink(missing_ok=True)
     if not is_shared:
         disk.path.unlink(missing_ok=True)
+
+
+def _files(folder: Path) -> list[Path]:
+    with _naming(folder):
+        return sorted(path for path in folder.iterdir() if path.is_file()) if folder.exists() else []
+
+
+def _erase_file(path: Path, discard_unsent: bool) -> None:
+    with _naming(path):
+        if state := saved_state_in(path):
+            with closing(Disk(path.resolve(), state.partition_key)) as disk:
+                erase(disk, discard_unsent, disk.close)
 
 
 def _empty(disk: Disk, discard_unsent: bool) -> bool:
@@ -83,4 +94,6 @@ def _naming(path: Path) -> Iterator[None]:
     try:
         yield
     except (sqlite3.Error, OSError) as error:
-        raise InvalidRequest(f"{path} cannot be opened: {error}") from error
+        is_damaged = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_CORRUPT
+        advice = ". Delete the file, unless you want to salvage its unsent edits" if is_damaged else ""
+        raise InvalidRequest(f"{path} cannot be opened: {error}{advice}") from error

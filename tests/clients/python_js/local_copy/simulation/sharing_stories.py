@@ -481,6 +481,17 @@ def sync_does_not_take_the_answer_of_a_leader_that_can_do_less(user: User, kind)
 
 
 @in_a_browser
+def a_damaged_database_does_not_keep_the_other_copies_on_the_device(user: User, kind) -> None:
+    damaged = f"{user.prefix}a"
+    device = kind()
+    device.call("use", damaged)
+    assert len(device.call("listAll", "ann")) == 2
+
+    assert device.call("eraseAllBesideDamage", "ann") == "UnknownError"
+    assert device.call("listAll", "ann") == {damaged: 0}
+
+
+@in_a_browser
 def two_tabs_can_sign_out_at_once(_: User, kind) -> None:
     device = kind()
     device.link.set_up(False)
