@@ -14,7 +14,7 @@ from threading import Thread
 from unittest import mock
 
 import backend
-from troupe_k2v import Bucket, Credentials, Denied, Unavailable
+from troupe_k2v import NEVER, Bucket, Credentials, Denied, Unavailable
 from werkzeug.serving import make_server
 
 
@@ -95,6 +95,26 @@ class Members(unittest.TestCase):
         self.ann.call("remove", group=self.home, member=self.bob.id)
         self.assertEqual([self.read(store) for store in stores], ["allowed", "RevokedToken", "allowed"])
         self.assertEqual(self.bob.call("account")["groups"], {})
+
+    def test_a_removal_ends_the_invitations_to_that_group_alone(self) -> None:
+        club = self.ann.call("create", name="Ann", title="Club")["group"]
+        to_club = self.ann.call("invite", group=club, role="reader")["code"]
+        spare = self.invitation("writer")
+        self.ann.call("remove", group=self.home, member=self.bob.id)
+
+        codes = (spare, to_club, self.invitation("reader"))
+        self.assertEqual([self.bob.status("join", name="Bob", code=code) for code in codes], [403, 200, 200])
+
+    def test_an_expiry_outlasts_a_removal_until_the_backend_ends_it(self) -> None:
+        name = f"g/{self.home}/{self.bob.id}/2027"
+        in_an_hour = int(time.time()) + 3600
+        self.bob.store(self.home, "write")[name].set("e/1", "debt", expires_at=in_an_hour)
+        self.ann.call("remove", group=self.home, member=self.bob.id)
+
+        entries = self.ann.store(self.home, "read")[name]
+        self.assertEqual(entries.get("e/1").expires, (in_an_hour,))
+        backend.kv[name].touch("e/1", expires_in=NEVER)
+        self.assertEqual(entries.get("e/1").expires, (None,))
 
     def test_a_removal_that_has_failed_can_be_repeated(self) -> None:
         store = self.bob.store(self.home, "read")
