@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use troupe_harness::percent::{encoded, query_of};
 use troupe_harness::{BUCKET, Connection, Credentials, Request, Response, base64};
@@ -23,10 +23,7 @@ pub(crate) struct Findings(Arc<Mutex<Vec<String>>>);
 impl Findings {
     pub(crate) fn add(&self, finding: String) {
         eprintln!("BROKEN: {finding}");
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(finding);
+        troupe_base::lock(&self.0).push(finding);
     }
 
     pub(crate) fn check(&self, place: &str, result: Result<(), String>) {
@@ -36,10 +33,7 @@ impl Findings {
     }
 
     pub(crate) fn all(&self) -> Vec<String> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        troupe_base::lock(&self.0).clone()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Measures how long the cluster served no request although a majority of each shard's replicas was
 //! connected.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Probes report their successes, and the fault injector reports whether service is expected.
@@ -30,13 +30,13 @@ impl Service {
     }
 
     pub(crate) fn succeeded(&self, now: Instant) {
-        let mut gaps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gaps = troupe_base::lock(&self.0);
         gaps.look(now);
         gaps.last_success = gaps.last_success.max(now);
     }
 
     pub(crate) fn expect(&self, is_expected: bool, now: Instant) {
-        let mut gaps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gaps = troupe_base::lock(&self.0);
         gaps.look(now);
         gaps.expected_since = match gaps.expected_since {
             Some(since) if is_expected => Some(since),
@@ -46,17 +46,14 @@ impl Service {
 
     /// The longest time without service since the last call.
     pub(crate) fn take_lately(&self, now: Instant) -> Duration {
-        let mut gaps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gaps = troupe_base::lock(&self.0);
         gaps.look(now);
         std::mem::take(&mut gaps.lately)
     }
 
     /// The longest time without service so far.
     pub(crate) fn longest(&self) -> Duration {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .longest
+        troupe_base::lock(&self.0).longest
     }
 }
 

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -233,7 +233,7 @@ impl MemoryNetwork {
     }
 
     fn lock(&self) -> MutexGuard<'_, NetworkState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        troupe_base::lock(&self.inner)
     }
 
     /// Waits for the path's delay and counts the traffic. Returns `None` if the message is lost.

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
+use troupe_base::lock;
 use troupe_store::journal::{HEADER_BYTES, JournalError, JournalFile, JournalHeader};
 use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::rows::{Keyspace, RowBounds, RowChange, RowIter, RowView};
@@ -189,9 +190,4 @@ impl RowView for MemorySnapshot {
             Box::new(rows)
         })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code panics while it holds one of these locks.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use troupe_harness::percent::query_of;
 use troupe_harness::{Admin, Request, Response};
@@ -47,9 +47,7 @@ impl Operator {
     }
 
     fn acknowledged(&self) -> MutexGuard<'_, Acknowledged> {
-        self.acknowledged
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        troupe_base::lock(&self.acknowledged)
     }
 
     fn call(&self, node: IpAddr, request: Request) -> Option<Response> {

@@ -4,7 +4,7 @@ use super::Book;
 use crate::caller::{Caller, call};
 use crate::history::{Set, Values};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 const PK: &str = "sets";
 
@@ -46,7 +46,7 @@ impl Adder {
     }
 
     fn set(&self) -> std::sync::MutexGuard<'_, Set> {
-        self.set.lock().unwrap_or_else(PoisonError::into_inner)
+        troupe_base::lock(&self.set)
     }
 }
 
