@@ -119,7 +119,7 @@ impl<'a> Item<'a> {
         Some(item)
     }
 
-    fn is_well_formed(&self) -> bool {
+    pub(super) fn is_well_formed(&self) -> bool {
         self.branches.is_sorted_by(|a, b| a.writer < b.writer)
             && self
                 .branches

@@ -112,6 +112,7 @@ impl Serialize for Expiry {
         let packed = u128::from(self.untrusted_ms) << UNTRUSTED_SHIFT
             | u128::from(self.ttl_s) << MOMENT_BITS
             | u128::from(self.unix_ms);
+        debug_assert_eq!(unpack(packed), Some(*self), "an expiry decodes to itself");
         packed.serialize(serializer)
     }
 }

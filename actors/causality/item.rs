@@ -323,6 +323,33 @@ impl<'a> Item<'a> {
         branch.seen = dot.time;
 
         self.discard_overwritten();
+        debug_assert!(
+            context.dots().all(|seen| self.covers(seen)),
+            "an item remembers what a write has overwritten"
+        );
+        self.assert_invariants();
+    }
+
+    /// An item that breaks one of these could be stored, but not decoded again.
+    fn assert_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        debug_assert!(self.is_well_formed(), "branches and siblings ascend");
+        for branch in &self.branches {
+            debug_assert!(
+                branch.newest_time() <= Some(branch.seen),
+                "the context covers every sibling"
+            );
+        }
+        for dot in &self.overwritten {
+            debug_assert!(
+                self.branch(dot.writer)
+                    .is_none_or(|branch| branch.seen < dot.time),
+                "a single overwritten dot lies above its branch"
+            );
+        }
     }
 
     /// Discards the siblings in `overwritten`, and keeps there only the dots that no branch covers.
@@ -429,6 +456,12 @@ impl<'a> Item<'a> {
         }
         self.overwritten.extend(&other.overwritten);
         self.discard_overwritten();
+
+        debug_assert!(
+            other.siblings().all(|(dot, _)| self.covers(dot)),
+            "a merged value is a sibling, or dead"
+        );
+        self.assert_invariants();
     }
 
     /// Merges `other`, from a replica with clock `theirs`, into this state, from a replica with
@@ -470,6 +503,7 @@ impl<'a> Item<'a> {
             self.cover(writer, time);
         }
         self.discard_overwritten();
+        self.assert_invariants();
     }
 
     /// Removes from the context what `clock` covers, for storing the state. The clock must be
@@ -486,6 +520,7 @@ impl<'a> Item<'a> {
             branch.seen > 0
         });
         self.overwritten.retain(|dot| !clock.covers(*dot));
+        self.assert_invariants();
     }
 
     fn cover(&mut self, writer: WriterId, time: u64) {
