@@ -394,6 +394,12 @@ impl ShardAcceptor {
             register.accepted >= self.kept.accepted,
             "an accepted proposal yields only to a later one"
         );
+        debug_assert!(
+            self.pending.last().is_none_or(|(_, earlier)| {
+                earlier.promised <= register.promised && earlier.accepted <= register.accepted
+            }),
+            "a register includes the uncommitted one before it"
+        );
 
         self.pending.push((batch, register));
         self.is_dirty = false;
@@ -425,5 +431,16 @@ impl ShardAcceptor {
     pub(super) fn refused(&mut self) {
         self.is_dirty |= !self.pending.is_empty();
         self.pending.clear();
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        debug_assert!(
+            self.stored_promise <= self.kept.promised,
+            "a stored promise is kept"
+        );
+        debug_assert!(
+            self.is_promise_stored() || self.is_dirty || !self.pending.is_empty(),
+            "a copied promise is on its way to the disk"
+        );
     }
 }

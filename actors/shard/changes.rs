@@ -80,6 +80,11 @@ impl RecentChanges {
     /// Records a commit, with its item unless nothing of the item is left to return. Commits come
     /// in the order of minting.
     pub(super) fn committed(&mut self, dot: Dot, key: Option<ItemKey>) {
+        // Otherwise a marker would already cover this change.
+        debug_assert!(
+            self.committed.is_none_or(|last| last.time <= dot.time),
+            "commits come in the order of minting"
+        );
         self.committed = Some(dot);
         let Some(key) = key else { return };
         if self.changes.len() >= self.changes_max
@@ -133,6 +138,23 @@ impl RecentChanges {
                 after: SerialNumber(after),
             }),
         }
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        debug_assert!(
+            self.changes.len() <= self.changes_max.max(1),
+            "the recent changes are bounded"
+        );
+        debug_assert!(
+            self.changes
+                .front()
+                .is_none_or(|(time, _)| self.floor <= *time),
+            "the oldest change is forgotten first"
+        );
+        debug_assert!(
+            self.floor <= self.committed.map_or(0, |dot| dot.time),
+            "a reader with the newest marker needs no scan"
+        );
     }
 
     fn recent(&self, after: u64, partition: PartitionHash, range: &KeyRange) -> Vec<SortKey> {

@@ -250,6 +250,7 @@ impl ShardClock {
             .dots()
             .filter(|dot| dot.writer != own)
             .for_each(|dot| self.raise(dot.writer, dot.time));
+        self.assert_invariants();
     }
 
     /// Covers the conditional writes up to the time that every other replica has shown as finished.
@@ -385,6 +386,34 @@ impl ShardClock {
         self.now.advance();
     }
 
+    /// Walks the open writer ids, so it follows only rounds, which walk them too.
+    fn assert_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        debug_assert!(
+            self.is_of_this_copy(self.now),
+            "a round that begins now counts"
+        );
+        for (writer, open) in &self.open {
+            debug_assert_ne!(
+                self.taken_in.time_of(*writer),
+                CLOSED,
+                "a closed writer id stays closed"
+            );
+            debug_assert!(
+                open.ended
+                    .is_none_or(|ended| open.first_seen < ended && ended <= self.now),
+                "a writer id ends after it was seen, and before the next round"
+            );
+            debug_assert!(
+                open.replicas.is_sorted_by(|a, b| a < b),
+                "each replica counts once"
+            );
+        }
+    }
+
     fn has_ended(&mut self, writer: WriterId) {
         if self.taken_in.time_of(writer) != CLOSED {
             self.open.entry(writer).or_default().end(self.now.advance());
@@ -393,6 +422,10 @@ impl ShardClock {
 
     /// Records that every dot of `writer` up to `time` was taken in.
     fn raise(&mut self, writer: WriterId, time: u64) {
+        debug_assert!(
+            writer != self.writer || time <= self.committed,
+            "only its own commits raise the entry of the writer id that mints"
+        );
         if self.taken_in.raise(writer, time) {
             self.mark_dirty();
             self.observe(writer);

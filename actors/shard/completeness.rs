@@ -139,6 +139,14 @@ impl Completeness {
     }
 
     fn set(&mut self, state: ShardState) {
+        debug_assert!(
+            !self.is_dropping() || state == ShardState::Receiving,
+            "a removed shard is received again before it votes"
+        );
+        debug_assert!(
+            !self.status.is_clockless() || state != ShardState::Recovering,
+            "a further loss does not hide that the clock was lost"
+        );
         self.is_dirty |= state != self.status.state;
         self.status.state = state;
     }

@@ -216,13 +216,25 @@ impl ShardCore {
             "the overlay holds only uncommitted states"
         );
         debug_assert!(
-            self.unchosen.is_none() || is_writing(),
+            self.unchosen
+                .is_none_or(|id| self.in_flight.is_unstored(id)),
             "an unchosen proposal awaits its commit"
         );
         debug_assert!(
             self.tick_is_scheduled || !self.in_flight.await_peers(),
             "a wait for peers times out"
         );
+        debug_assert!(
+            self.acceptor
+                .pending_batch()
+                .is_none_or(|id| self.in_flight.is_unstored(id)),
+            "a pending register awaits its commit"
+        );
+
+        self.acceptor.assert_invariants();
+        self.in_flight.assert_invariants();
+        self.pollers.assert_invariants();
+        self.recent.assert_invariants();
     }
 
     /// Checks that one more poller may subscribe.
@@ -578,6 +590,15 @@ impl ShardCore {
             staged.register = Some(Box::new((register, grows)));
             staged.chooses_proposal = reply == RegisterReply::Finished;
         }
+
+        debug_assert!(
+            staged.needs_committer() || staged.after >= self.acceptor.pending_batch(),
+            "a reply waits for the register that it builds on"
+        );
+        debug_assert!(
+            staged.needs_committer() || staged.after.is_some() || self.acceptor.is_promise_stored(),
+            "only a durable promise is answered at once"
+        );
         Ok((staged, reply))
     }
 
@@ -807,6 +828,10 @@ impl ShardCore {
             for &(at, write) in item_writes {
                 let dot = self.apply_write(now, expiry_time, &mut new, write)?;
                 changed = SerialNumber(dot.time);
+                debug_assert!(
+                    new.siblings().any(|(sibling, _)| sibling == dot),
+                    "nothing has overwritten a new dot"
+                );
                 if let Some(staged) = &mut staged {
                     staged.batch.dots.push((dot, key.clone()));
                     if let Some(item_version) = staged.item_versions.get_mut(at) {
@@ -1068,6 +1093,12 @@ impl ShardCore {
 /// Steps 2 and 3: a batch from its submission to its last answer.
 impl ShardCore {
     fn submit(&mut self, request: RequestId, staged: Staged, effects: &mut Vec<Effect>) {
+        staged.assert_invariants();
+        debug_assert!(
+            staged.after.is_none_or(|id| self.in_flight.is_unstored(id)),
+            "a request waits only for a commit that is still to come"
+        );
+
         let needs_committer = staged.needs_committer();
         let Staged {
             id,
@@ -1147,6 +1178,20 @@ impl ShardCore {
                 meta,
             });
         }
+
+        // Otherwise a crash could keep these rows, and lose the watermark above their dots, the
+        // clock that has stripped them, or the horizon that allowed their removal.
+        debug_assert!(
+            !self.has_row_to_store(),
+            "no batch overtakes the shard's row"
+        );
+        debug_assert!(
+            !self.completeness.is_dropping()
+                || !writes
+                    .iter()
+                    .any(|write| matches!(write, Write::PutItem { .. })),
+            "a shard that is being removed stores no item"
+        );
 
         effects.push(Effect::Persist {
             batch: id,
@@ -1229,6 +1274,15 @@ impl ShardCore {
             self.retire_writer();
         }
 
+        debug_assert!(
+            batch.fence < self.fence,
+            "no new batch builds on a refused one"
+        );
+        debug_assert!(
+            !batch.has_sent_dots_of(self.dots.writer()),
+            "a writer id ends once only peers may have one of its dots"
+        );
+
         // A batch that was sent to other replicas may be stored there.
         let error = match batch.quorum.has_peers() {
             true => WriteError::Unknown(UnknownCause::Committer(cause.clone())),
@@ -1274,6 +1328,10 @@ impl ShardCore {
         if let Some(outcome) = outcome
             && let Some(request) = batch.request.take()
         {
+            debug_assert!(
+                outcome.is_err() || batch.quorum.is_own_durable(),
+                "an acknowledged write is durable at its coordinator"
+            );
             effects.push(Effect::Answer { request, outcome });
         }
 

@@ -203,6 +203,11 @@ impl Dots {
         let surplus = self.writers.len().saturating_sub(self.writers_max);
         self.writers.drain(..surplus);
         self.ends.drain(..surplus);
+        debug_assert_eq!(
+            self.end_of(writer),
+            Some(u64::MAX),
+            "the writer id that mints is remembered, and has no end"
+        );
 
         // The new writer id must be stored with its first dot.
         self.mark_dirty();

@@ -110,6 +110,12 @@ impl InFlightBatches {
             .map(|(id, _)| *id)
     }
 
+    /// Whether the batch is in flight, and not committed locally yet.
+    pub(super) fn is_unstored(&self, id: BatchId) -> bool {
+        self.index_of(id)
+            .is_some_and(|index| !self.batches[index].1.quorum.is_own_durable())
+    }
+
     /// Whether an answer of another replica can have an effect now. Before a batch's local commit
     /// it cannot.
     pub(super) fn await_answers(&self) -> bool {
@@ -133,6 +139,12 @@ impl InFlightBatches {
         assert!(
             self.batches.back().is_none_or(|(last, _)| *last < id),
             "batches ascend"
+        );
+        debug_assert!(
+            self.batches
+                .back()
+                .is_none_or(|(_, last)| last.fence <= batch.fence),
+            "a fence is never lowered"
         );
         self.batches.push_back((id, batch));
     }
@@ -230,7 +242,27 @@ impl InFlightBatches {
             self.len() > 0 || (self.bytes == 0 && self.stored == 0),
             "the sums cover the batches"
         );
+        debug_assert!(
+            !batch.quorum.is_own_durable() || (batch.request.is_none() && batch.waiting.is_empty()),
+            "a committed batch ends after its last answer"
+        );
         Some(batch)
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        debug_assert!(
+            self.stored <= self.len(),
+            "only batches in flight count as stored"
+        );
+        debug_assert!(
+            self.stored < self.len() || self.bytes == 0,
+            "only uncommitted batches take memory"
+        );
+        // A writer id that stayed under way could never be closed.
+        debug_assert!(
+            self.len() > 0 || !self.orphans.is_empty() || self.under_way.0.is_empty(),
+            "values are under way only in a batch"
+        );
     }
 
     fn index_of(&self, id: BatchId) -> Option<usize> {

@@ -59,6 +59,10 @@ impl Overlay {
                 partition: partition.hash,
                 sort_key: sort_key.clone(),
             };
+            debug_assert!(
+                self.batch_of(&key) <= Some(batch),
+                "the overlay holds an item's newest state"
+            );
             self.items.insert(key, (batch, item));
         }
     }

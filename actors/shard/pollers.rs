@@ -60,6 +60,10 @@ impl Pollers {
         changes
             .iter()
             .for_each(|(_, key)| self.collect(key, &mut woken));
+        debug_assert!(
+            woken.iter().all(|poll| self.watched.contains_key(poll)),
+            "only subscribed pollers are woken"
+        );
         effects.extend(woken.into_iter().map(|poll| Effect::Wake { poll }));
     }
 
@@ -78,5 +82,16 @@ impl Pollers {
 
     pub(super) fn len(&self) -> usize {
         self.watched.len()
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        debug_assert!(
+            self.by_item.len() + self.by_partition.len() <= self.len(),
+            "an entry of an index ends with its last poller"
+        );
+        debug_assert!(
+            self.watched.is_empty() || !self.by_item.is_empty() || !self.by_partition.is_empty(),
+            "pollers are indexed"
+        );
     }
 }

@@ -82,6 +82,38 @@ impl Staged {
     pub fn needs_committer(&self) -> bool {
         self.is_write || !self.writes.is_empty() || self.register.is_some()
     }
+
+    pub(super) fn assert_invariants(&self) {
+        debug_assert!(
+            self.batch.dots.is_sorted_by_key(|(dot, _)| dot.time),
+            "changes are in the order of minting"
+        );
+        debug_assert!(
+            self.needs_committer() || self.batch.dots.is_empty(),
+            "every change goes to the committer"
+        );
+        debug_assert!(
+            !self.batch.quorum.has_peers() || self.states.items.len() >= self.item_count(),
+            "peers receive every item that a write changes"
+        );
+        // The commit finds its overlay entries and its pollers by the dots.
+        debug_assert!(
+            self.batch.dots.len() >= self.item_count(),
+            "every changed item has a serial number"
+        );
+        debug_assert!(
+            !self.chooses_proposal || !self.batch.quorum.has_peers(),
+            "a proposal that is not chosen yet reaches no peer"
+        );
+    }
+
+    /// How many items it stores or removes.
+    fn item_count(&self) -> usize {
+        self.writes
+            .iter()
+            .filter(|write| matches!(write, Write::PutItem { .. } | Write::RemoveItem { .. }))
+            .count()
+    }
 }
 
 /// What the row of `item` adds to [`Staged::bytes`].

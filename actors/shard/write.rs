@@ -149,6 +149,11 @@ impl ItemWrite {
 
         let dot = mint(&self.context, item);
         item.write(dot, &self.context, self.value.borrowed());
+        debug_assert!(
+            item.siblings_not_covered_by(&self.context).count()
+                <= limits.concurrent_values_max.max(1),
+            "a write stays within the cap on concurrent values"
+        );
 
         // With more writer ids, the item's causality token would be too long to be accepted again.
         if item.live_writer_count() > TOKEN_WRITERS_MAX {
