@@ -50,6 +50,11 @@ pub(super) fn read(
             None
         };
         flip(&mut bytes, located);
+        debug_assert!(
+            located.is_none()
+                || bytes[CHECKSUM] == crc32c::crc32c(&bytes[CHECKSUM.end..]).to_be_bytes(),
+            "the located bit makes the first checksum match"
+        );
         if record::is_intact(&bytes) {
             let is_corrected = guess.or(located).is_some();
             return Ok(RecordHead::decode(&bytes).map(|head| ReadRecord {

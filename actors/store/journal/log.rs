@@ -117,6 +117,21 @@ impl<F: JournalFile> Journal<F> {
         };
         let stamp = self.next();
         let bytes = record.finish(self.environment, stamp, self.durable);
+        // Recovery would take a torn record for a loss of synced data.
+        debug_assert!(
+            self.durable < stamp.sequence,
+            "a record names only earlier ones as durable"
+        );
+        debug_assert!(
+            offset + bytes.len() as u64 <= HEADER_BYTES + self.capacity(),
+            "a record ends within the file"
+        );
+        debug_assert_eq!(
+            (offset - HEADER_BYTES + bytes.len() as u64) % self.capacity(),
+            head % self.capacity(),
+            "a record fills the space that the ring reserves"
+        );
+
         self.file.write_at(&bytes, offset)?;
         self.ring.advance(head);
         self.last = stamp;

@@ -106,11 +106,29 @@ impl<B> CommitterCore<B> {
                 self.after_commit(now_ms, &mut effects);
             }
         }
+
+        // The shell takes the next event from the last effect.
+        debug_assert!(
+            !effects
+                .iter()
+                .rev()
+                .skip(1)
+                .any(|effect| matches!(effect, Effect::Commit(_))),
+            "a commit is the last effect of its step"
+        );
+        self.assert_invariants();
+        effects
+    }
+
+    fn assert_invariants(&self) {
         debug_assert!(
             self.is_committing || self.flush_is_scheduled || self.is_idle(),
             "no batch is left waiting"
         );
-        effects
+        debug_assert!(
+            self.is_committing || (self.retries.is_empty() && self.refusals.is_empty()),
+            "retries and refusals wait only for a commit"
+        );
     }
 
     /// Whether nothing waits for a transaction or an answer.
@@ -176,6 +194,17 @@ impl<B> CommitterCore<B> {
         debug_assert!(!self.is_committing, "one group commits at a time");
         let group = self.admit(now_ms, candidates);
         if !group.is_empty() {
+            debug_assert!(
+                !matches!(self.condition, StoreHealth::Broken(_)),
+                "a broken store is not written"
+            );
+            debug_assert!(
+                group
+                    .iter()
+                    .chain(self.retries.iter().filter_map(|later| later.first()))
+                    .is_sorted_by_key(|batch| batch.order),
+                "a group and its retries keep the order of arrival"
+            );
             self.is_committing = true;
             effects.push(Effect::Commit(group));
         }

@@ -35,6 +35,12 @@ impl<B> BatchQueue<B> {
             return std::mem::take(&mut self.0).into();
         }
         let chosen = self.choose();
+        debug_assert!(chosen.contains(&0), "the oldest batch never starves");
+        debug_assert!(
+            self.keeps_order_of_owners(&chosen),
+            "no batch overtakes an earlier one of its owner"
+        );
+
         let mut group = Vec::with_capacity(chosen.len());
         let mut rest = VecDeque::with_capacity(self.0.len() - chosen.len());
         for (at, batch) in std::mem::take(&mut self.0).into_iter().enumerate() {
@@ -46,6 +52,18 @@ impl<B> BatchQueue<B> {
         }
         self.0 = rest;
         group
+    }
+
+    fn keeps_order_of_owners(&self, chosen: &BTreeSet<usize>) -> bool {
+        let mut waiting = BTreeSet::new();
+        for (at, batch) in self.0.iter().enumerate() {
+            if !chosen.contains(&at) {
+                waiting.insert(batch.owner);
+            } else if waiting.contains(&batch.owner) {
+                return false;
+            }
+        }
+        true
     }
 
     fn fits_whole(&self) -> bool {

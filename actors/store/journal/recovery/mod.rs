@@ -154,6 +154,18 @@ pub(crate) fn follow(
             written,
         });
     }
+
+    debug_assert!(
+        chain
+            .iter()
+            .zip(1..)
+            .all(|(record, nth)| record.head.stamp.sequence == applied.sequence + nth),
+        "replay continues the tree without a gap or a repetition"
+    );
+    debug_assert!(
+        chain.is_sorted_by_key(|record| record.head.stamp.opening),
+        "no record of an earlier opening follows one of a later opening"
+    );
     Ok(chain)
 }
 
