@@ -91,6 +91,8 @@ pub fn rows_of(
         })?;
     }
 
+    debug_assert!(keys.len() <= rows_max.max(1), "the scans share one limit");
+
     let mut rows = Vec::with_capacity(keys.len());
     for key in keys {
         if let Some(stored) = snapshot.partition(key.partition)? {

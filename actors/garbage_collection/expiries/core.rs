@@ -37,6 +37,13 @@ impl DuePage {
                 .or_default()
                 .push(row);
         }
+        debug_assert!(
+            commits
+                .iter()
+                .map(|commit| commit.values().map(Vec::len).sum::<usize>())
+                .all(|rows| (1..=EXPIRY_COMMIT_ROWS).contains(&rows)),
+            "a commit that is on time is small, and not empty"
+        );
         commits
     }
 }
@@ -107,6 +114,8 @@ impl ExpiryPass {
             }
         })?;
 
+        debug_assert!(rows.len() <= EXPIRY_STEP_ROWS, "a step is bounded");
+
         let Some(oldest) = rows.first().map(|row| row.at) else {
             return Ok(None);
         };
@@ -126,6 +135,10 @@ impl ExpiryPass {
                 .or_default()
                 .push(row);
         }
+        debug_assert!(
+            page.is_full || !page.rows.is_empty(),
+            "only a backlog is overtaken"
+        );
         Ok(Some(page))
     }
 }

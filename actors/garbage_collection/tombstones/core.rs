@@ -50,6 +50,7 @@ impl TombstoneAges {
     /// The serial number up to which tombstones are old at `now`.
     pub(crate) fn old_upto(&mut self, now: Instant) -> SerialNumber {
         if let Some((serial_number, _)) = self.aging.take_if(|(_, old_at)| *old_at <= now) {
+            debug_assert!(serial_number > self.old_upto, "an old tombstone stays old");
             self.old_upto = serial_number;
         }
         self.old_upto
@@ -154,7 +155,31 @@ impl Sweep {
                 None => self.current = None,
             }
         }
+
+        debug_assert!(
+            page.rows.len() <= ANTI_ENTROPY_REMOVED_ROWS,
+            "a removal is bounded"
+        );
+        // A higher horizon would expire markers that have missed nothing.
+        debug_assert!(
+            page.next <= self.upto.min(page.newest),
+            "the horizon rises only to an old tombstone"
+        );
+        self.assert_invariants();
         Ok(page)
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert!(
+            self.collectable_upto <= self.upto,
+            "only old tombstones are collected"
+        );
+        debug_assert!(
+            self.current
+                .as_ref()
+                .is_none_or(|(partition, _)| self.after == Some(partition.hash)),
+            "a sweep resumes after its current partition"
+        );
     }
 
     /// Advances to the next partition that has rows without a value.
