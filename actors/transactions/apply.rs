@@ -98,6 +98,10 @@ impl Applier {
                 .map(|key| news.get(key).unwrap_or_else(|| old(key)).clone());
             results.push(self.act(partition, operation, item.unwrap_or_default(), &mut news)?);
         }
+        debug_assert!(
+            news.is_empty() || operations.iter().any(|one| one.action.is_some()),
+            "conditions and reads change no item"
+        );
 
         if let Some(quota) = quota {
             let only_deletes = operations.iter().all(ItemOperation::adds_no_value);

@@ -71,6 +71,7 @@ impl TakeCandidates {
             self.end_at(last);
         }
         keys.iter().for_each(|key| self.add(key));
+        self.assert_invariants();
     }
 
     /// Like `TakeCandidates::add_read`, for a read of the leader's replica alone.
@@ -158,6 +159,7 @@ impl TakeCandidates {
             || (!self.covered.contains(key.as_str())
                 && self.kind.range_at(now).contains(key.as_str()));
         self.add(key);
+        self.assert_invariants();
     }
 
     /// Drops the first keys, which have no value.
@@ -182,12 +184,32 @@ impl TakeCandidates {
     }
 
     fn end_at(&mut self, last: &SortKey) {
+        // Beyond it there may be keys that no read has listed.
+        debug_assert!(
+            self.covered.contains(last.as_str()),
+            "the covered range only shrinks"
+        );
+
         self.covered.end_at(last.as_str());
         self.keys.truncate(
             self.keys
                 .partition_point(|key| self.covered.contains(key.as_str())),
         );
         self.has_more = true;
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert!(
+            self.keys.len() <= TAKE_ITEMS_MAX,
+            "the candidates fit into one take"
+        );
+        debug_assert!(
+            [self.keys.front(), self.keys.back()]
+                .into_iter()
+                .flatten()
+                .all(|key| self.covered.contains(key.as_str())),
+            "the candidates lie in the covered range"
+        );
     }
 }
 

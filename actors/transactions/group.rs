@@ -444,6 +444,14 @@ impl TransactionGroup {
             None => evaluator.decide(at, None),
         });
         let outcomes: Vec<RequestOutcome> = outcomes.collect();
+        debug_assert!(
+            evaluator.written.is_empty() || outcomes.iter().any(Result::is_ok),
+            "a refused request writes nothing"
+        );
+        debug_assert!(
+            evaluator.applier.time >= time,
+            "the register's time never goes back"
+        );
 
         // A time above that of the last finished proposal may be a newer leader's. Repairs copy
         // rows one by one, so the replies may show only a part of its proposal. The group is
@@ -516,10 +524,18 @@ impl<'g> Evaluator<'g> {
         };
 
         // A refusal is recorded too, or a delayed copy of the request could take effect after it.
-        if let Some((once, _)) = once
+        if let Some((once, known)) = once
             && is_new
             && request.transaction.ends_with(&outcome)
         {
+            debug_assert!(
+                matches!(known, KnownOutcome::Unseen) && !self.recorded.contains_key(&once.id),
+                "an id gets one outcome"
+            );
+            debug_assert!(
+                request.may_record,
+                "an outcome is recorded only with room for it"
+            );
             let record = encode(&(self.applier.next_time(), once.fingerprint, &outcome));
             self.recorded.insert(once.id, record.into());
         }
@@ -580,6 +596,11 @@ impl<'g> Evaluator<'g> {
     }
 
     fn conclude(mut self, outcomes: Vec<RequestOutcome>, needs_proposal: bool) -> Evaluation {
+        debug_assert!(
+            needs_proposal || self.recorded.is_empty(),
+            "outcomes are recorded only by a proposal"
+        );
+
         let time = needs_proposal.then(|| self.applier.next_time());
         let states = self.written.into_iter().map(|(key, (partition, item))| {
             ItemState::own(partition.clone(), key.sort_key, item.encode().into())
@@ -704,6 +725,11 @@ impl<'g> Evaluator<'g> {
                 break;
             }
         }
+
+        debug_assert!(
+            operations.len() <= query.items_max,
+            "a take gets no more items than it asked for"
+        );
 
         // The next take need not pass the keys that were gone at the head.
         self.candidates.get_mut(&id)?.skip(gone);

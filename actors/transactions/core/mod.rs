@@ -310,6 +310,7 @@ impl Decision {
             Event::Resumed(peers) => self.resumed(peers),
             Event::Replied { .. } | Event::Stored(..) | Event::Late | Event::PeerLostData => {}
         }
+        self.assert_invariants();
         std::mem::take(&mut self.effects)
     }
 
@@ -400,8 +401,79 @@ impl Decision {
             BallotState::Free(_) => decision.prepare(),
             BallotState::NotPromised | BallotState::UsedUp => decision.next_ballot(),
         }
+        decision.assert_invariants();
         let effects = std::mem::take(&mut decision.effects);
         (decision, effects)
+    }
+
+    fn assert_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        let ballot = self.term.ballot;
+        debug_assert!(
+            ballot.free().is_none_or(|free| free == self.ballot),
+            "only the present ballot is kept"
+        );
+        debug_assert!(
+            self.ballot.round <= self.term.round,
+            "the next ballot is not below the present one"
+        );
+
+        match &self.phase {
+            Phase::Prepare(promises) => debug_assert!(
+                promises.newest.accepted >= self.term.finished,
+                "no promise takes back a finished proposal"
+            ),
+            Phase::Accept(register) | Phase::Store(Some(register)) => debug_assert_eq!(
+                (register.accepted.ballot, ballot),
+                (self.ballot, BallotState::UsedUp),
+                "an open proposal uses up the present ballot"
+            ),
+            Phase::Store(None) => debug_assert!(
+                self.proposal.outcomes().is_some(),
+                "only the group's states are stored without a register"
+            ),
+            Phase::HandOver(_) | Phase::Pause => debug_assert_eq!(
+                ballot,
+                BallotState::NotPromised,
+                "a leader that makes way relies on no promise"
+            ),
+            Phase::Done => debug_assert!(
+                matches!(self.proposal, ProposalState::None),
+                "a decision accounts for its proposal before it ends"
+            ),
+        }
+
+        match &self.proposal {
+            ProposalState::Offered(_) => debug_assert!(
+                matches!(self.phase, Phase::Prepare(_)) && ballot == BallotState::UsedUp,
+                "an offer lasts for one Prepare phase, and uses up its ballot"
+            ),
+            ProposalState::Repairing(_) => debug_assert!(
+                matches!(self.phase, Phase::Store(None)),
+                "a read repair changes no register"
+            ),
+            ProposalState::Foreign(_) => {
+                debug_assert!(self.group.is_empty(), "a settlement has no requests");
+            }
+            ProposalState::None | ProposalState::Sent(_) => {}
+        }
+
+        // Otherwise no event would ever end the phase.
+        debug_assert_eq!(
+            matches!(self.phase, Phase::Prepare(_) | Phase::Accept(_)),
+            self.votes.values().any(|vote| *vote == Vote::Asked),
+            "a reply is awaited exactly while the replicas vote"
+        );
+        if let Some(last) = self.effects.last() {
+            debug_assert_eq!(
+                matches!(last, Effect::Finish(_)),
+                matches!(self.phase, Phase::Done),
+                "the answer is the last effect"
+            );
+        }
     }
 }
 
@@ -482,6 +554,15 @@ impl Decision {
 
     /// All earlier proposals are finished, and `promises` show their rows.
     fn decide_group(&mut self, now: LeaderTime, promises: &Promises) {
+        debug_assert!(
+            self.is_granted(),
+            "a group is decided on the promises of a majority"
+        );
+        debug_assert!(
+            promises.newest.open.is_none(),
+            "a proposal is finished before the next group is evaluated"
+        );
+
         if self.group.is_empty() {
             return self.finish(Vec::new());
         }
@@ -535,8 +616,9 @@ impl Decision {
 
     fn group_proposal(&self, time: u64, evaluation: Evaluation) -> GroupProposal {
         let previous = self.term.finished.time;
+        // Times saturate, and a faulty peer may report the last one.
         debug_assert!(
-            time > previous,
+            time > previous || time == u64::MAX,
             "times ascend from one proposal to the next"
         );
 
@@ -567,6 +649,11 @@ impl Decision {
             register.open.is_some(),
             "a finished proposal is not proposed again"
         );
+        debug_assert_eq!(
+            self.term.ballot,
+            BallotState::Free(self.ballot),
+            "a ballot carries one open proposal at a time"
+        );
 
         // The replicas that have just answered are the likeliest to answer again.
         let has_granted =
@@ -592,6 +679,11 @@ impl Decision {
 
     /// Begins the Store phase: for the states of a `chosen` proposal, or for states that need none.
     fn store(&mut self, states: Arc<States>, chosen: Option<Register>) {
+        debug_assert!(
+            self.is_granted(),
+            "states are stored only after a majority has voted"
+        );
+
         // The peers that were sent the proposal need not be sent its values again.
         let acceptors = chosen.as_ref().map(|chosen| {
             let asked = self.votes.iter().filter(|(_, vote)| **vote != Vote::Failed);
@@ -676,6 +768,17 @@ impl Decision {
             node,
             request,
         });
+    }
+
+    /// Whether this node's replica and a majority of each live version have granted this phase.
+    fn is_granted(&self) -> bool {
+        let has_granted =
+            |node: &NodeId| matches!(self.votes.get(node), Some(Vote::Granted { .. }));
+        let has_majority = |set: &ReplicaSet| {
+            set.nodes.iter().filter(|node| has_granted(node)).count() >= set.majority()
+        };
+        let sets = self.plan.layout.write_sets(self.plan.shard);
+        has_granted(&self.plan.node) && sets.iter().all(has_majority)
     }
 
     fn peers_asked(&self) -> usize {

@@ -42,6 +42,16 @@ pub(super) fn select<'o>(
             .or_default()
             .push((call, outcome.clone()));
     }
+
+    debug_assert_eq!(
+        selected
+            .values()
+            .flatten()
+            .map(|(_, outcome)| encoded_bytes(outcome))
+            .sum::<usize>(),
+        EARLY_OUTCOME_BYTES_MAX - room,
+        "the outcomes of all nodes share one room"
+    );
     selected
 }
 

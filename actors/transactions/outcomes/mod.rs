@@ -290,6 +290,14 @@ impl Pools {
             Some((_, accounts)) => *accounts.entry(account).or_default() += bytes,
             None => self.periods.push_back((now_ms, [(account, bytes)].into())),
         }
+
+        // That bounds their number, and lets the purge stop at the first one that it keeps.
+        debug_assert!(
+            self.periods
+                .iter()
+                .is_sorted_by(|(a, _), (b, _)| a + PERIOD_MS <= *b),
+            "periods ascend and do not overlap"
+        );
     }
 
     fn forget_purged(&mut self, now_ms: u64) {
@@ -309,11 +317,13 @@ impl Pools {
                 .or_insert_with(|| Ledger::new(0, OUTCOME_BYTES_PER_FREE));
             ledger.charge(account.owner, bytes);
         }
+        self.assert_invariants(account);
     }
 
     fn release(&mut self, account: OutcomeAccount, bytes: u64) {
         for pool in account.pools() {
             let Some(ledger) = self.ledgers.get_mut(&pool) else {
+                debug_assert_eq!(bytes, 0, "a pool stays until all its bytes are released");
                 continue;
             };
             ledger.release(account.owner, bytes);
@@ -321,6 +331,20 @@ impl Pools {
                 self.ledgers.remove(&pool);
             }
         }
+        self.assert_invariants(account);
+    }
+
+    fn assert_invariants(&self, account: OutcomeAccount) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        let [node, bucket, key] = account.pools().map(|pool| {
+            let ledger = self.ledgers.get(&pool);
+            ledger.map_or(0, |ledger| ledger.held(account.owner))
+        });
+        debug_assert_eq!(key, node, "an outcome counts for its key and for the node");
+        debug_assert!(bucket <= node, "a bucket's outcomes count for the node");
     }
 }
 

@@ -104,6 +104,16 @@ impl Succession {
     pub(crate) fn ranking(&self) -> Vec<NodeId> {
         let mut ranked: Vec<_> = self.reachable().collect();
         ranked.sort_by_key(|(_, fitness)| *fitness);
+
+        debug_assert_eq!(
+            ranked.first().map(|(node, _)| *node),
+            self.first(),
+            "transactions go first to the replica that is expected to lead"
+        );
+        debug_assert!(
+            !self.majority_has(|contender| self.is_slow(contender)),
+            "only a minority steps down for slow disks"
+        );
         ranked.into_iter().map(|(node, _)| node).collect()
     }
 
