@@ -36,6 +36,10 @@ impl KnownRollbacks {
         let timelines = stamp.read.changes.iter().map(|(_, change)| change.timeline);
         self.0.splice(..0, timelines);
         self.0.truncate(HISTORY_ENTRIES_MAX);
+        debug_assert!(
+            stamp.read.changes.len() > HISTORY_ENTRIES_MAX || self.has(stamp),
+            "the newest rollback is not the one that is dropped"
+        );
     }
 }
 
@@ -66,12 +70,26 @@ impl AdoptedHistory {
             *vouched = vouched.without(shards);
         }
         self.entries.retain(|(_, vouched)| !vouched.is_empty());
+
+        debug_assert!(
+            shards.without(&self.shards_owned_at(upto)) == *shards,
+            "the store's earlier changes vouch for no forgotten shard"
+        );
     }
 
     /// Adds the histories of other nodes.
     pub(super) fn adopt(&mut self, mut histories: Vec<Vec<HistoryEntry>>) {
         histories.push(std::mem::take(&mut self.entries));
         self.entries = merge_entries(histories);
+
+        debug_assert!(
+            self.entries.len() <= HISTORY_ENTRIES_MAX,
+            "a history stays bounded, whatever the peers send"
+        );
+        debug_assert!(
+            self.entries.iter().all(|(_, shards)| !shards.is_empty()),
+            "each entry vouches for a shard"
+        );
     }
 }
 

@@ -131,6 +131,10 @@ impl IndexRead {
             .filter_map(|(node, source)| Some((*node, unknown(source)?)));
         let asks: Vec<_> = asks.collect();
         if !asks.is_empty() {
+            debug_assert!(
+                asks.iter().all(|(_, range)| !range.is_void()),
+                "a source without keys left has ended"
+            );
             return Some(IndexStep::Ask(asks));
         }
 
@@ -169,12 +173,24 @@ impl IndexRead {
 
     /// A partition was counted over merged keys.
     pub fn counted(&mut self, key: String, counters: PartitionCounters) {
+        debug_assert!(
+            self.counted.is_none(),
+            "one partition is recounted at a time"
+        );
         self.pass(&key);
         self.counted = Some((key, counters));
     }
 
     /// Emits the partition if its replicas agree on it, and has it recounted otherwise.
     fn judge(&mut self, key: String) -> Option<IndexStep> {
+        // Otherwise a row that is not read yet would pass for a missing one.
+        debug_assert!(
+            self.sources
+                .values()
+                .all(|source| !source.rows.is_empty() || source.rest.is_none()),
+            "every source has returned its next partition or its end"
+        );
+
         let Ok(partition) = PartitionKey::new(&key) else {
             self.pass(&key);
             return None;
@@ -213,6 +229,12 @@ impl IndexRead {
         counters: PartitionCounters,
         digest: Option<u64>,
     ) -> Option<IndexStep> {
+        // Otherwise a spare node would list it again.
+        debug_assert!(
+            !self.rest.contains(&key),
+            "an emitted partition has been passed"
+        );
+
         if counters.entries == 0 {
             return None;
         }

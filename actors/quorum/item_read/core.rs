@@ -165,6 +165,7 @@ impl ItemRead {
         }
 
         self.proceed(&mut effects);
+        self.assert_invariants();
         effects
     }
 
@@ -197,6 +198,10 @@ impl ItemRead {
                     repairing.holders.insert(*node);
                 }
                 if self.is_safe(&repairing.holders) {
+                    debug_assert!(
+                        self.holding(&repairing.holders) >= self.needed,
+                        "a read quorum holds an answer"
+                    );
                     return vec![Effect::Answer(repairing.merged)];
                 }
                 repairing.awaited.is_empty()
@@ -228,6 +233,7 @@ impl ItemRead {
 
         let effects = another.map(|node| Effect::Repair(vec![node], repairing.merged.clone()));
         self.repairing = Some(repairing);
+        self.assert_invariants();
         effects.into_iter().collect()
     }
 
@@ -331,6 +337,10 @@ impl ItemRead {
             return;
         }
 
+        debug_assert!(
+            holders.len() >= self.needed,
+            "a read quorum holds an answer"
+        );
         if !behind.is_empty() {
             effects.push(Effect::RepairLater(behind, merged.clone()));
         }
@@ -406,6 +416,27 @@ impl ItemRead {
             Effect::AskHash(node)
         });
         true
+    }
+
+    fn assert_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        debug_assert!(
+            self.replicas.len() >= self.wanted || self.candidates.is_empty(),
+            "a replica that fails is replaced while there is another"
+        );
+        if let Some(repairing) = &self.repairing {
+            debug_assert!(
+                self.answer_hash.is_some(),
+                "the answer is fixed before its repair"
+            );
+            debug_assert!(
+                !repairing.awaited.is_empty() && repairing.awaited.is_subset(&repairing.asked),
+                "an answer waits only while a repair is under way"
+            );
+        }
     }
 }
 

@@ -192,6 +192,11 @@ impl ItemsReader {
             item.expire(self.now);
             let is_emitted = self.filter.admits(&item);
             if is_emitted && !self.limit.admits() {
+                debug_assert_eq!(
+                    self.limit.0,
+                    Some(0),
+                    "an item is left out only at the limit"
+                );
                 return ReadProgress::Limit(key.into_owned());
             }
             if is_emitted {
@@ -201,6 +206,7 @@ impl ItemsReader {
         }
 
         self.items_wanted = self.items_wanted.saturating_mul(2);
+        self.assert_invariants();
         match page.upto {
             Some(key) => {
                 self.rest.pass(&key);
@@ -213,6 +219,17 @@ impl ItemsReader {
     /// How many items were emitted so far.
     pub fn emitted(&self) -> u64 {
         self.emitted
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert!(
+            self.items_wanted == usize::MAX
+                || self
+                    .limit
+                    .0
+                    .is_some_and(|left| left + self.emitted < self.items_wanted as u64),
+            "a reader asks for an item beyond its limit, where the next listing starts"
+        );
     }
 }
 

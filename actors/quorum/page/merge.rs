@@ -118,6 +118,10 @@ pub fn differences(
     if is_descending {
         keys.reverse();
     }
+    debug_assert!(
+        keys.is_sorted_by(|a, b| order(a.as_str(), b.as_str(), is_descending).is_lt()),
+        "each key that differs is fetched once, in the order of the range"
+    );
     PageDifferences {
         keys,
         upto: upto.map(str::to_owned),
@@ -257,6 +261,16 @@ fn merge_into<'a>(
             .filter(|(_, item)| item.sibling_count() > 0),
     );
     agreed.sort_by(|(a, _), (b, _)| order(a, b, is_descending));
+
+    // Beyond that, a replica that has not scanned a key would count as having deleted it.
+    debug_assert!(
+        agreed
+            .last()
+            .into_iter()
+            .chain(&repairs)
+            .all(|(key, _)| is_within(key)),
+        "items are returned and repaired only as far as every replica has scanned"
+    );
 
     MergedPage {
         page: SourcePage {

@@ -92,6 +92,12 @@ impl Coordination {
     }
 
     fn next(&mut self) -> Effect {
+        debug_assert!(
+            self.refusal.class() == WriteErrorClass::NotApplied,
+            "the search goes on only past replicas that have applied nothing"
+        );
+        debug_assert!(!self.refusal.is_contention(), "contention ends the search");
+
         match self.candidates.pop_front() {
             Some(node) => Effect::Ask(node),
             None => Effect::Answer(Err(self.refusal.clone())),
