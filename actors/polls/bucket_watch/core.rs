@@ -115,6 +115,10 @@ impl WatchTable {
     pub(crate) fn remove(&mut self, id: WatcherId) {
         self.unlist(id);
         self.watchers.remove(&id);
+        debug_assert!(
+            self.by_prefix.len() <= self.watchers.len(),
+            "a prefix is dropped with its last watcher"
+        );
     }
 
     /// How far this node has read the log of `node`.
@@ -161,6 +165,7 @@ impl WatchTable {
             if watcher.cursors.values().all(|cursor| cursor.is_behind) {
                 self.unlist(*id);
             }
+            self.assert_invariants(*id);
         }
 
         if was_reachable {
@@ -226,6 +231,10 @@ impl WatchTable {
         }
         watcher.forget_ended(&known, self.sources.len() - heads.len());
         watcher.admit(&known, &heads);
+        debug_assert!(
+            covers(&|head| watcher.cursors.contains_key(&head.log)),
+            "a watcher goes on only with cursors at a read quorum of every shard"
+        );
 
         let behind = heads.iter().filter_map(|(node, head)| {
             let cursor = watcher
@@ -241,6 +250,12 @@ impl WatchTable {
             ))
         });
         let behind: Vec<_> = behind.collect();
+        debug_assert!(
+            watcher.is_caught_up || !behind.is_empty(),
+            "a watcher is idle only once it has caught up"
+        );
+        self.assert_invariants(id);
+
         if behind.is_empty() {
             WatchPlan::Idle
         } else {
@@ -276,6 +291,7 @@ impl WatchTable {
                     .insert(id);
             }
         }
+        self.assert_invariants(id);
     }
 
     /// The replica that keeps `log` did not return the items that it had logged, so the watcher
@@ -335,6 +351,33 @@ impl WatchTable {
             .filter_map(|source| source.head)
             .map(|head| (head.log, head))
             .collect()
+    }
+
+    fn assert_invariants(&self, id: WatcherId) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        let Some(watcher) = self.watchers.get(&id) else {
+            return;
+        };
+        let listed = self.by_prefix.get(&watcher.prefix);
+        let is_listed = listed.is_some_and(|ids| ids.contains(&id));
+        for (log, cursor) in &watcher.cursors {
+            // Otherwise the cursor would follow the head past a change that concerns it.
+            debug_assert!(
+                cursor.is_behind || is_listed,
+                "a watcher with a cursor at a head is found by its prefix"
+            );
+            debug_assert!(
+                cursor.is_behind || !cursor.must_drain,
+                "a log that must be drained is read on"
+            );
+            debug_assert!(
+                !watcher.joining.contains_key(log),
+                "a log does not count while it joins"
+            );
+        }
     }
 }
 

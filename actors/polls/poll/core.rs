@@ -90,7 +90,21 @@ impl PollCore {
             (Event::Lost, Reading | ReadingSignalled) => (ReadingUnsubscribed, None),
             (Event::Signalled | Event::Lost | Event::TimeIsUp, _) => return None,
         };
+        debug_assert!(
+            effect != Some(Effect::Wait) || self.state == Reading,
+            "a poll waits only after a subscribed read that no commit has overtaken"
+        );
+
         self.state = state;
+        self.assert_invariants();
         effect
+    }
+
+    fn assert_invariants(&self) {
+        // The end of its time is reported once, so the poll could wait for ever.
+        debug_assert!(
+            self.state != PollState::Waiting || !self.is_out_of_time,
+            "a poll does not wait after its time is up"
+        );
     }
 }

@@ -156,7 +156,10 @@ impl ChangesRead {
         replicas: Vec<ReplicaChanges>,
         quorums: PollQuorums,
     ) -> ChangesRead {
-        debug_assert!(!replicas.is_empty() && replicas.len() >= quorums.read.read_quorum);
+        debug_assert!(
+            !replicas.is_empty() && replicas.len() >= quorums.read.read_quorum,
+            "a read begins with a read quorum"
+        );
         ChangesRead {
             seen,
             rest: range,
@@ -371,7 +374,26 @@ impl ChangesRead {
         lists: Vec<ChangedKeys>,
         upto: Option<String>,
     ) -> Vec<Effect> {
-        debug_assert!(keys.is_sorted() && lists.len() == self.replicas.len());
+        debug_assert_eq!(
+            lists.len(),
+            self.replicas.len(),
+            "each replica has listed its changes"
+        );
+        debug_assert!(
+            keys.is_sorted_by(|a, b| a < b),
+            "each key is read once, in order"
+        );
+        debug_assert!(
+            keys.last()
+                .zip(upto.as_deref())
+                .is_none_or(|(last, upto)| last.as_str() <= upto),
+            "keys are read only as far as every replica has listed"
+        );
+        debug_assert!(
+            !self.is_begun || self.replicas.iter().all(|one| one.hashes.is_empty()),
+            "reported hashes stand for a read only on the first page"
+        );
+
         let (first, others) = self.replicas.split_at(1);
         let others = others.iter().filter(|replica| !has_hashes(replica, &keys));
         let nodes: Vec<NodeId> = first
@@ -440,6 +462,12 @@ impl ChangesRead {
     /// Drops the items that the client has seen, and repairs the rest until enough replicas hold
     /// them.
     fn decide(&mut self, lists: &[ChangedKeys], read: ItemsRead) -> Vec<Effect> {
+        debug_assert_eq!(
+            lists.len(),
+            self.replicas.len(),
+            "each replica has listed its changes"
+        );
+
         let seen: BTreeSet<SortKey> = self.seen_of(&read, lists).into_iter().collect();
         let is_unseen = |(key, _): &&ItemEntry<'static>| {
             SortKey::new(key).is_ok_and(|key| !seen.contains(&key))
@@ -501,6 +529,10 @@ impl ChangesRead {
             effects.push(self.emit_upto(unseen, upto));
             return effects;
         }
+        debug_assert!(
+            !now.is_empty(),
+            "a page waits only for repairs that are sent"
+        );
         effects.push(Effect::Repair(now.into_iter().collect()));
         let page = self.page(unseen, upto);
         self.phase = Phase::Storing {
@@ -563,9 +595,10 @@ impl ChangesRead {
     }
 
     fn emit(&mut self, page: ChangedPage) -> Effect {
+        // The merge sorts the items, but keeps a key that a faulty replica has sent twice.
         debug_assert!(
-            page.items.is_sorted_by(|(a, _), (b, _)| a < b),
-            "each item is emitted once, in order"
+            page.items.is_sorted_by(|(a, _), (b, _)| a <= b),
+            "items are emitted in order"
         );
         self.is_begun = true;
         // The client may take long to ask for the next page, and a replica may lose data meanwhile.
