@@ -128,7 +128,9 @@ impl CachedUsers {
             self.drop_idle();
         }
         self.added += 1;
-        self.users.entry(user.clone()).or_default().clone()
+        let known = self.users.entry(user.clone()).or_default().clone();
+        self.assert_invariants();
+        known
     }
 
     pub(crate) fn drop_idle(&mut self) -> &BTreeMap<(KeyId, User), CacheEntry> {
@@ -137,11 +139,46 @@ impl CachedUsers {
         self.added = 0;
         &self.users
     }
+
+    fn assert_invariants(&self) {
+        debug_assert!(
+            self.added <= REVOCATION_USERS_MAX,
+            "no sweep of the idle users is skipped"
+        );
+        debug_assert!(self.added <= self.users.len(), "only a sweep drops users");
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use troupe_base::ids::BucketId;
+    use troupe_control::ClockCorrections;
+
+    #[test]
+    fn an_entry_that_is_refreshed_after_its_search_admits_nobody() {
+        let revocation = Revocation {
+            key: KeyId::from_random([7; 12]),
+            user: User::AllPartitions,
+            bucket: BucketId([1; 32]),
+            aliases: [].into(),
+            date: ClockCorrections::default().date(1),
+        };
+        let of_subject = CacheEntry::default();
+        of_subject.learn(vec![revocation.clone()], Some(lease_now()));
+        let known = UserRevocations {
+            of_prefix: CacheEntry::default(),
+            of_subject: Some(of_subject),
+        };
+
+        // The prefix's read ends while the subject's entry is searched.
+        let is_revoked = known.any(|_| {
+            let found = vec![revocation.clone()];
+            known.of_prefix.learn(found, Some(lease_now()));
+            false
+        });
+        assert!(matches!(is_revoked, Err(ReadError::Unavailable)));
+    }
 
     #[test]
     fn ever_new_subjects_neither_fill_the_cache_nor_displace_one_with_a_request() {

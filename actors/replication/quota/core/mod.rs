@@ -370,6 +370,7 @@ impl ScopeUsage {
     pub(super) fn begin_count(&mut self) {
         self.counts_begun += 1;
         self.being_counted = self.being_counted.and(std::mem::take(&mut self.ended));
+        self.assert_invariants();
     }
 
     /// A partial count frees nothing.
@@ -383,6 +384,7 @@ impl ScopeUsage {
 
     pub(super) fn begin_write(&mut self, reserved: Growth) {
         self.in_flight = self.in_flight.and(reserved);
+        self.assert_invariants();
     }
 
     pub(super) fn end_write(&mut self, reserved: Growth, may_be_stored: bool) {
@@ -390,6 +392,7 @@ impl ScopeUsage {
         if may_be_stored {
             self.ended = self.ended.and(reserved);
         }
+        self.assert_invariants();
     }
 
     fn with_writes_in_flight(&self, quota: Quota) -> Quota {
@@ -402,6 +405,22 @@ impl ScopeUsage {
 
     fn estimate(&self) -> Growth {
         self.counted().and(self.admitted())
+    }
+
+    fn assert_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        let frees_nothing = |growth: Growth| growth == growth.map(|amount| amount.max(0));
+        debug_assert!(
+            frees_nothing(self.in_flight),
+            "a write releases only what it has reserved"
+        );
+        debug_assert!(
+            frees_nothing(self.ended) && frees_nothing(self.being_counted),
+            "only a count lowers the estimate of what is stored"
+        );
     }
 }
 
