@@ -55,10 +55,9 @@ impl LeakyBucket {
         let unused = self.pay_users(paid - own);
         self.own_debt = self.own_debt.saturating_sub(own + unused);
 
-        debug_assert_eq!(
-            self.ends.len(),
-            self.by_end.len(),
-            "each debtor is in both orders"
+        debug_assert!(
+            self.ends.is_empty() || unused < self.ends.len() as u128,
+            "users in debt leave only a rounding error of their part"
         );
         debug_assert!(
             self.by_end
@@ -66,6 +65,7 @@ impl LeakyBucket {
                 .is_none_or(|(end, _)| *end > self.virtual_time),
             "paid debts are dropped"
         );
+        self.assert_invariants();
     }
 
     /// How long `account` has to wait until its debt is `headroom` below the allowed one, or paid.
@@ -132,6 +132,7 @@ impl LeakyBucket {
         if self.ends.len() > DEBTORS_MAX {
             self.remove_smallest();
         }
+        self.assert_invariants();
     }
 
     /// The nanoseconds in which the whole rate pays off all debts. At zero it is as good as a new
@@ -179,5 +180,20 @@ impl LeakyBucket {
         if let Some((_, account)) = self.by_end.pop_first() {
             self.ends.remove(&account);
         }
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert_eq!(
+            self.ends.len(),
+            self.by_end.len(),
+            "each debtor is in both orders"
+        );
+        debug_assert!(self.ends.len() <= DEBTORS_MAX, "the debtors are bounded");
+        debug_assert!(
+            self.by_end
+                .first()
+                .is_none_or(|(end, account)| self.ends.get(account) == Some(end)),
+            "both orders agree on the debt that ends next"
+        );
     }
 }

@@ -238,6 +238,10 @@ impl RateCore {
             .chain(for_bytes)
             .max_by_key(|exceeded| exceeded.wait);
         if let Some(exceeded) = longest {
+            debug_assert!(
+                exceeded.retry_after_s() > 0,
+                "a refusal names a time to wait"
+            );
             return Err(exceeded);
         }
 
@@ -281,6 +285,11 @@ impl RateCore {
         if self.buckets.len() >= self.sweep_at && !self.buckets.contains_key(&name) {
             self.sweep(now);
         }
+        debug_assert!(
+            self.buckets.len() < self.sweep_at || self.buckets.contains_key(&name),
+            "a sweep leaves room for a new bucket"
+        );
+
         let bucket = self
             .buckets
             .entry(name)
@@ -309,6 +318,10 @@ impl RateCore {
                 self.buckets.remove(name);
             }
         }
+        debug_assert!(
+            self.buckets.keys().filter(|name| name.0.is_user()).count() <= DEBTORS_MAX / 2,
+            "a sweep frees half of the users' places"
+        );
 
         self.sweep_at =
             self.buckets.len() + self.buckets.len().clamp(DEBTORS_MAX / 64, DEBTORS_MAX / 2);
