@@ -121,6 +121,10 @@ impl ClockCore {
         self.wakefulness = self.wakefulness.at(now);
 
         let time = self.estimate().at(now);
+        debug_assert!(
+            time.highest >= self.highest,
+            "only a recorded correction lowers the highest time"
+        );
         self.highest = time.highest;
         self.ticked = offset(time.estimate, now);
 
@@ -145,6 +149,7 @@ impl ClockCore {
         if !self.own.has_gone_back() && self.is_confirmed(has_reached) {
             self.own.confirm_gaps();
         }
+        self.assert_invariants(now);
     }
 
     /// Takes this node's wall clock as right, whether or not it has jumped.
@@ -174,6 +179,7 @@ impl ClockCore {
             }
         }
         self.clocks.insert(source.peer, clock);
+        self.assert_invariants(now);
     }
 
     /// The estimate that holds until the next change.
@@ -189,6 +195,15 @@ impl ClockCore {
             peers_latest: ascending(self.peer_clocks().map(PeerClock::latest)),
             nodes: self.peers.len() + 1,
         }
+    }
+
+    fn assert_invariants(&self, now: ClockReading) {
+        // The estimate sees only the offset, and infers from it that the machine may have slept.
+        debug_assert_eq!(
+            matches!(self.wakefulness, Wakefulness::MayHaveSlept { .. }),
+            is_ahead(offset(now.wall, now), self.wakefulness.last_awake()),
+            "a sleep is suspected exactly while the wall clock has leapt"
+        );
     }
 
     /// The known clocks that count.
