@@ -49,9 +49,10 @@ impl Confirmations {
         pending: Option<PendingCommand>,
         uptime_ms: u64,
     ) -> Vec<Action> {
+        // A rival's decree comes from a peer's promise, so it may have any number.
         debug_assert!(
-            decree.number <= durable.decided(),
-            "a decree is durable before it is announced"
+            pending.is_none() || decree.number <= durable.decided(),
+            "a command's decree is durable before it is announced"
         );
 
         let number = pending.as_ref().map(|_| self.next_change);
@@ -112,6 +113,10 @@ impl Confirmations {
     ) -> Option<Action> {
         let change = self.unconfirmed.get_mut(&number)?;
         change.held_by.insert(holder);
+        debug_assert!(
+            change.held_by.contains(&durable.node()),
+            "this node holds a change before any peer confirms it"
+        );
         if change.check_majority(durable).is_err() || change.awaits_stragglers(peers) {
             return None;
         }

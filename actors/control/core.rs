@@ -111,6 +111,7 @@ impl ControlCore {
             self.uptime_ms,
         );
         self.effects.extend(status.map(Effect::Report));
+        self.assert_invariants();
         let restrict = |effect| match effect {
             Effect::Send { to, envelope } => Some(Effect::Send {
                 to,
@@ -132,6 +133,14 @@ impl ControlCore {
     /// Whether nothing is under way, so that a tick each second suffices.
     pub fn is_quiet(&self) -> bool {
         self.exchanges.is_quiet(self.uptime_ms) && self.proposals.is_idle()
+    }
+
+    fn assert_invariants(&self) {
+        self.queue.assert_invariants();
+        self.peers.assert_invariants(&self.durable);
+        self.proposals
+            .assert_invariants(&self.durable, self.queue.in_flight().is_some());
+        self.status.assert_invariants(&self.durable, &self.peers);
     }
 
     fn handle(&mut self, event: Event) {
@@ -309,6 +318,12 @@ impl ControlCore {
     }
 
     fn send(&mut self, to: NodeId, message: ControlMessage) {
+        debug_assert!(
+            !matches!(message, ControlMessage::StoreRaised { version }
+                if version > self.durable.store_format()),
+            "a store is raised before that is reported"
+        );
+
         let envelope = Envelope {
             cluster: self.durable.cluster(),
             decided: self.durable.decided(),
@@ -431,6 +446,10 @@ impl ControlCore {
             return;
         };
         let (rows, replaced_layout) = self.durable.commit(&change);
+        debug_assert!(
+            change.delta.format.active <= self.durable.store_format(),
+            "a store is raised before it holds rows of a newer format"
+        );
         self.clock.observe(change.delta.newest_ms());
 
         if change.delta.electorate > 0 {
@@ -483,6 +502,11 @@ impl ControlCore {
                 }
             }
             AfterPersist::DecreeApplied { decree, sender } => {
+                debug_assert_eq!(
+                    decree.number,
+                    self.durable.decided(),
+                    "a decree is durable before it is confirmed"
+                );
                 self.proposals.record_activity();
                 self.confirm_to(sender);
                 self.settle_proposal(Some(&decree));
@@ -570,6 +594,10 @@ impl ControlCore {
     }
 
     fn reply_to_proposer(&mut self, to: NodeId, answer: DecreeMessage) {
+        debug_assert!(
+            self.durable.acceptor().has_recorded(&answer),
+            "a promise or a vote is durable before it is sent"
+        );
         match to == self.durable.node() {
             true => self.on_acceptor_reply(to, answer),
             false => self.send(to, ControlMessage::Decree(answer)),

@@ -252,6 +252,10 @@ impl DurableState {
             .extend(dropped.iter().map(|key| (key.clone(), 0)));
         self.position = position.unwrap_or(self.position);
         if let Some(acceptor) = acceptor {
+            debug_assert!(
+                acceptor.promise() >= self.acceptor.promise(),
+                "no write takes back a durable promise"
+            );
             self.acceptor.clone_from(acceptor);
         }
 

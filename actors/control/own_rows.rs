@@ -80,6 +80,10 @@ impl OwnRows {
             OwnUpdate::Incarnation => {}
             OwnUpdate::Progress => {
                 let tracker = durable.layout().own_tracker(node, self.in_use);
+                debug_assert!(
+                    tracker.acked <= self.in_use.newest && tracker.released <= self.in_use.reads_by,
+                    "a node reports no progress beyond the layouts that its requests use"
+                );
                 if tracker != Tracker::default() {
                     delta.trackers.insert((node, self.incarnation), tracker);
                 }

@@ -91,6 +91,13 @@ impl KnownPeers {
         (trusted != self.trusted).then(|| std::mem::replace(&mut self.trusted, trusted))
     }
 
+    pub(super) fn assert_invariants(&self, durable: &DurableState) {
+        debug_assert!(
+            self.oldest_trusted_version(durable) <= durable.state().electorate,
+            "the voters' layout version is trusted"
+        );
+    }
+
     pub(super) fn oldest_trusted_version(&self, durable: &DurableState) -> u64 {
         durable.layout().oldest_live().min(self.trusted_electorate)
     }

@@ -399,6 +399,30 @@ impl Proposals {
         actions
     }
 
+    pub(super) fn assert_invariants(&self, durable: &DurableState, is_disk_busy: bool) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        let Some(proposal) = &self.proposal else {
+            return;
+        };
+        // A node without voters proposes number 1, whatever position its peers have claimed.
+        debug_assert!(
+            proposal.number > durable.decided() || proposal.number == 1,
+            "a proposal ends when its number is decided"
+        );
+        // No tick ends such a proposal, so it would block every later command.
+        debug_assert!(
+            proposal.proposer.is_some() || is_disk_busy,
+            "a sole voter's proposal lasts only while it is written"
+        );
+        debug_assert!(
+            proposal.pending.is_some() || proposal.mine.is_some(),
+            "a proposal has a command or a decree to complete"
+        );
+    }
+
     /// Handles a command before the first layout: staged roles spread by gossip, and applying them
     /// founds the cluster.
     fn begin_before_first_layout(

@@ -202,6 +202,31 @@ impl StatusTracker {
         has_changed.then_some(status)
     }
 
+    /// The last report is still true: each change of its inputs has marked it as stale.
+    pub(super) fn assert_invariants(&self, durable: &DurableState, peers: &KnownPeers) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        let Some(reported) = &self.reported else {
+            return;
+        };
+        let is_member = self.has_joined() && !peers.lacks_role(durable);
+        debug_assert!(
+            is_member || reported.readiness == Readiness::Joining,
+            "a node is ready only if it has joined and has a role"
+        );
+        debug_assert!(
+            !reported.serves_when_cut_off || (self.has_joined() && !self.is_turned_away),
+            "a node that is joining or removed does not serve when cut off"
+        );
+        debug_assert_eq!(
+            reported.foreign.len(),
+            self.foreign.len(),
+            "each peer of another cluster is reported"
+        );
+    }
+
     /// Whether the acceptor may answer for a decree number. The node must first agree with a
     /// majority, which reveals lost promises. The first decree has no voters to ask.
     pub(super) fn may_promise(

@@ -139,6 +139,22 @@ impl RecentDecrees {
             };
             self.bytes -= bytes(&oldest);
         }
+        self.assert_invariants();
+    }
+
+    fn assert_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        match self.decrees.front().zip(self.decrees.back()) {
+            Some((oldest, newest)) => debug_assert_eq!(
+                newest.number - oldest.number + 1,
+                self.decrees.len() as u64,
+                "the kept decrees have no gap"
+            ),
+            None => debug_assert_eq!(self.bytes, 0, "only kept decrees are counted"),
+        }
     }
 
     /// All decrees from `number` on. `None` if the log does not reach back that far.

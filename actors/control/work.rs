@@ -176,4 +176,11 @@ impl DiskQueue {
     pub(super) fn end(&mut self) -> Option<(Change, AfterPersist)> {
         self.in_flight.take()
     }
+
+    pub(super) fn assert_invariants(&self) {
+        debug_assert!(
+            self.in_flight.is_some() || self.waiting.is_empty(),
+            "no job waits for an idle disk"
+        );
+    }
 }

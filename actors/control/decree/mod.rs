@@ -238,6 +238,24 @@ impl Acceptor {
         (self.number == number).then_some(self.promised.node)
     }
 
+    /// Whether this state holds the promise or the vote that `answer` reports, if it reports one.
+    pub(crate) fn has_recorded(&self, answer: &DecreeMessage) -> bool {
+        match *answer {
+            DecreeMessage::Promise { number, ballot, .. } => self.promise() == (number, ballot),
+            DecreeMessage::Accepted { number, ballot } => self
+                .accepted(number)
+                .is_some_and(|accepted| accepted.ballot == ballot),
+            DecreeMessage::Refused { .. }
+            | DecreeMessage::Prepare { .. }
+            | DecreeMessage::Accept { .. } => true,
+        }
+    }
+
+    /// The number and the ballot below which every request is refused.
+    pub(crate) fn promise(&self) -> (u64, Ballot) {
+        (self.number, self.promised)
+    }
+
     /// Records that this state may be older than the node's promises, because its disk was lost or
     /// restored from a copy.
     pub fn mark_lost(&mut self) {
@@ -432,6 +450,16 @@ impl AcceptorRecovery {
     pub fn recovered(&self) -> Option<RecoveredPromise> {
         let is_known = self.ballot != Ballot::ZERO && self.answers.len() >= self.needed;
         is_known.then(|| {
+            // No era follows the highest counter, which only a faulty peer reports.
+            debug_assert!(
+                self.ballot > self.greatest || Ballot::counter(self.ballot.round) == u32::MAX,
+                "a recovered ballot is above every promise that was reported"
+            );
+            debug_assert!(
+                self.answers.keys().all(|node| self.others.contains(node)),
+                "only the other voters restore lost promises"
+            );
+
             let accepted = self
                 .answers
                 .values()

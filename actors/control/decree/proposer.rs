@@ -155,6 +155,8 @@ impl Proposer {
 
     /// The requests that have no answer yet.
     pub fn requests(&self) -> Vec<(NodeId, DecreeMessage)> {
+        self.assert_invariants();
+
         let request = match &self.state {
             BallotState::Chosen(_) => return Vec::new(),
             BallotState::Preparing if self.is_promised() => return Vec::new(),
@@ -221,6 +223,24 @@ impl Proposer {
             | DecreeMessage::Prepare { .. }
             | DecreeMessage::Accept { .. } => false,
         }
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert!(
+            self.proposed().is_none()
+                || self.promises.len() * 2 > self.voters.len()
+                || self.voters.is_empty(),
+            "a decree is proposed only under a ballot that a majority has promised"
+        );
+        // Otherwise the caller of a command that timed out would be told that it has no effect.
+        debug_assert!(
+            self.proposed().is_none() || self.has_proposed,
+            "a proposal is remembered"
+        );
+        debug_assert!(
+            self.voters.is_empty() || self.asked == self.voters,
+            "only the first decree names its own voters"
+        );
     }
 
     /// The decree proposed under the current ballot.
