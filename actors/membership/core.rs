@@ -398,7 +398,32 @@ impl MembershipCore {
             self.wake_at = wake_at;
             effects.extend(wake_at.map(Effect::WakeAt));
         }
+        self.assert_invariants();
         effects
+    }
+
+    fn assert_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        let wakes_by = |due| self.wake_at.is_some_and(|at| at <= due);
+        debug_assert!(
+            self.timers.next().is_none_or(wakes_by),
+            "the shell wakes the core for its next timer"
+        );
+        debug_assert!(
+            !self.is_stale || wakes_by(self.publish_at),
+            "a change is published without a further event"
+        );
+        debug_assert!(
+            self.linked.is_empty() || wakes_by(self.announce_at),
+            "a linked node keeps announcing itself"
+        );
+        debug_assert!(
+            self.members.get(self.identity().node).is_none(),
+            "a node is not among its own peers"
+        );
     }
 
     /// Rebuilds the members, if they changed since they were last published.
@@ -577,6 +602,10 @@ impl Timers {
                 self.insert(due.saturating_add(pause), timer);
             }
         }
+        debug_assert!(
+            self.waiting.iter().rev().is_sorted_by_key(|(due, _)| *due),
+            "the timers are ordered, the earliest last"
+        );
         let first_due = self.waiting.partition_point(|(due, _)| *due > now);
         self.waiting
             .split_off(first_due)

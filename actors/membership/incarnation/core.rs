@@ -180,6 +180,7 @@ impl IncarnationCore {
     /// Handles one event. `store` is this node's store with its newest durable commit.
     pub(crate) fn step(&mut self, store: Environment, event: Event) -> Vec<Effect> {
         self.store = store;
+        let before = self.data_state();
         let mut effects = Vec::new();
         match event {
             Event::Replicas(replicas) => {
@@ -229,6 +230,27 @@ impl IncarnationCore {
             Event::LossAccepted => self.accept_loss(&mut effects),
         }
 
+        debug_assert!(
+            self.data_state() == before || effects.contains(&Effect::Publish(self.data_state())),
+            "each finding is published"
+        );
+        debug_assert!(
+            before == DataState::Verifying || self.data_state() != DataState::Verifying,
+            "a node verifies its data only after a start"
+        );
+        debug_assert!(
+            self.is_state_durable || !effects.contains(&Effect::Recover),
+            "a loss is durable before its recovery begins"
+        );
+        self.assert_invariants();
+        effects
+    }
+
+    fn assert_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
         let is_lost = matches!(self.state.saved, SavedState::Lost(_));
         debug_assert!(
             is_lost || !self.is_recovery_pending,
@@ -238,7 +260,6 @@ impl IncarnationCore {
             self.saving != Saving::Idle || self.is_state_durable,
             "each finding is saved"
         );
-        effects
     }
 
     /// This node's report. While verifying, it reports the commits that it had when verification
@@ -504,6 +525,12 @@ impl IncarnationCore {
     }
 
     fn send_heartbeats(&mut self, effects: &mut Vec<Effect>) {
+        // A heartbeat replaces the peers' records, which may be the only proof of a loss.
+        debug_assert!(
+            self.is_state_durable && self.data_state() != DataState::Verifying,
+            "heartbeats follow a durable finding"
+        );
+
         let report = self.report();
         let same = self.reported.take().filter(|(last, _)| *last == report);
         let age_ticks = same.map_or(0, |(_, ticks)| ticks.wrapping_add(1));
