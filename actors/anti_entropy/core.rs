@@ -146,8 +146,7 @@ impl AntiEntropyCore {
             Event::CompareNow(what) => self.compare_now(what),
         }
 
-        debug_assert!(self.rounds.running.len() <= self.limits.running_max);
-        debug_assert!(self.pushes.len() <= ANTI_ENTROPY_PUSHES_MAX);
+        self.assert_invariants();
         effects
     }
 
@@ -204,6 +203,18 @@ impl AntiEntropyCore {
         self.shards
             .get(&shard)
             .map_or(ShardTask::NotHeld, |shard| shard.catch_up.task())
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert!(
+            self.rounds.running.len() <= self.limits.running_max,
+            "the running rounds are bounded"
+        );
+        debug_assert!(
+            self.pushes.len() <= ANTI_ENTROPY_PUSHES_MAX,
+            "the pushes that are being merged are bounded"
+        );
+        self.rounds.assert_invariants();
     }
 }
 
@@ -344,6 +355,12 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
     ) -> Option<ComparisonSide> {
         let held = self.shards.get(&shard).filter(|held| held.serves(peer))?;
+        // Its clock covers rows that are gone, so the peer would take them for deleted.
+        debug_assert!(
+            !held.is_being_removed,
+            "a shard is not compared during its removal"
+        );
+
         let summary = replica.summary(shard).ok()?;
         let is_in_step = held
             .peers
@@ -382,6 +399,10 @@ impl AntiEntropyCore {
             is_answer,
         } = outcome;
         let ReplicaPair { shard: index, peer } = pair;
+        debug_assert!(
+            !is_answer || began < self.moment,
+            "a comparison is dated by its request, not by its end"
+        );
 
         // An idle node does not wake its shards.
         if urgency(self.shards.get(&index)) == Urgency::Routine

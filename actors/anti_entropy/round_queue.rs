@@ -203,4 +203,30 @@ impl Rounds {
         self.start.retain(|pair, _| keep(pair));
         dropped
     }
+
+    pub(super) fn assert_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
+        debug_assert_eq!(
+            self.queue.len(),
+            self.start.len(),
+            "each queued round has one place"
+        );
+        for (pair, running) in &self.running {
+            let is_merging = |merge: &MergeId| self.merges.get(merge) == Some(pair);
+            let will_resume = match &running.waiting {
+                RoundWait::Response(ask) => self.asks.contains_key(ask),
+                RoundWait::Merge(merge) => is_merging(merge),
+                RoundWait::Pages(_) => !running.pages.is_empty(),
+                RoundWait::Throttled(_) | RoundWait::Pause { .. } => true,
+            };
+            debug_assert!(will_resume, "a round waits only for work that is under way");
+            debug_assert!(
+                running.pages.iter().all(is_merging),
+                "each pending page of a copy is being merged"
+            );
+        }
+    }
 }

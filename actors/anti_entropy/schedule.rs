@@ -254,7 +254,12 @@ impl Schedule {
 
     /// Records whether a digest request to `peer` is outstanding.
     pub(super) fn asked(&mut self, peer: NodeId, is_asked: bool) {
-        self.peers.entry(peer).or_default().is_asked = is_asked;
+        let peer = self.peers.entry(peer).or_default();
+        debug_assert_ne!(
+            peer.is_asked, is_asked,
+            "a peer gets one digest request at a time"
+        );
+        peer.is_asked = is_asked;
     }
 
     /// Records when a comparison between complete replicas began. Only its initiator knows that.

@@ -152,6 +152,11 @@ impl CatchUp {
         }
 
         self.update_target(me, view);
+        debug_assert!(
+            self.task != ShardTask::Receive || self.target.is_some(),
+            "a gained shard has a version to catch up to"
+        );
+        self.assert_invariants();
         self.finish_if_done(me, view).or(transition)
     }
 
@@ -236,7 +241,25 @@ impl CatchUp {
         if counts {
             self.compared.insert(peer);
         }
+        self.assert_invariants();
         self.finish_if_done(me, view)
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert!(
+            self.target.is_none()
+                || matches!(self.task, ShardTask::Receive | ShardTask::Maintain(_)),
+            "only a held shard that is not recovering catches up to a version"
+        );
+        debug_assert!(
+            self.is_served() || self.compared.is_empty(),
+            "no comparison outlasts the removal of a shard"
+        );
+        // A shard without a row is live, so it would vote.
+        debug_assert!(
+            self.has_row || !matches!(self.task, ShardTask::Receive | ShardTask::Remove),
+            "a shard that is being received or removed has a row"
+        );
     }
 
     fn update_target(&mut self, me: NodeId, view: &ShardView) {

@@ -34,6 +34,7 @@ impl Copying {
     /// Whether a segment with these two different digests is copied. An empty segment has the
     /// digest zero.
     pub(super) fn includes(self, own: u64, theirs: u64) -> bool {
+        debug_assert_ne!(own, theirs, "an equal segment is never copied");
         match self {
             Copying::Nothing => false,
             Copying::Empty => own == 0,
@@ -49,6 +50,11 @@ pub(super) fn rest(
     mut asked: Vec<Span>,
     page: &CopiedPage,
 ) -> Option<Vec<Span>> {
+    debug_assert!(
+        asked.is_sorted_by(|a, b| a.segment < b.segment),
+        "a copy asks for each segment once, in order"
+    );
+
     let mut at = 0;
     for state in &page.states.items {
         let key = state.key();

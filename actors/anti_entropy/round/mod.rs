@@ -188,6 +188,10 @@ impl Round {
             (RoundInput::Merged, RoundPhase::Merge(suspects)) => {
                 self.page = ANTI_ENTROPY_KEYS_MAX;
                 self.items += suspects.len() as u64;
+                debug_assert!(
+                    self.to_push.is_empty(),
+                    "a page is pushed before the next one is fetched"
+                );
                 self.to_push.extend(suspects);
                 self.next(replica)
             }
@@ -249,6 +253,11 @@ impl Round {
     /// Returns the first request of a copy, if there is anything to copy. Otherwise queues the
     /// segments that differ.
     fn compare_segments(&mut self, own: &[u64], theirs: &[u64]) -> Option<AntiEntropyRequest> {
+        debug_assert!(
+            self.spans.is_empty() && self.suspects.is_empty() && self.differing.is_empty(),
+            "a round narrows its segments down only once"
+        );
+
         let pairs = own.iter().zip(theirs).take(SHARD_SEGMENTS);
         let differing = (0..=u8::MAX)
             .zip(pairs)
@@ -371,6 +380,12 @@ impl Round {
 
     /// Chooses the next step. Later stages come first, so that little is held in memory.
     fn next(&mut self, replica: &dyn LocalReplica) -> Result<RoundOutput, StoreError> {
+        debug_assert_eq!(
+            self.copying,
+            Copying::Nothing,
+            "the segments are compared before a round narrows down or ends"
+        );
+
         if self.is_one_sided {
             self.to_push.clear();
         }
@@ -413,7 +428,8 @@ impl Round {
 
         if self.spans.is_empty() {
             debug_assert!(
-                self.suspects.is_empty() && self.differing.is_empty() && self.to_push.is_empty()
+                self.suspects.is_empty() && self.differing.is_empty() && self.to_push.is_empty(),
+                "a round ends only when every difference is repaired"
             );
             return Ok(RoundOutput::Equal);
         }
