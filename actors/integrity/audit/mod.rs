@@ -107,8 +107,18 @@ impl PartitionAudit {
             return Err(error);
         }
 
+        // The store refuses a correction that leaves counters without rows.
+        debug_assert!(
+            audit.counted.counters.entries <= audit.counted.rows,
+            "each counted entry has a counted row"
+        );
+
         if let Some(last) = last {
             self.range.pass(&last);
+            debug_assert!(
+                !self.range.contains(&last),
+                "the next step counts no item again"
+            );
         }
         Ok(AuditStep {
             bytes,
