@@ -75,6 +75,10 @@ impl PingCounts {
             counts.remove(0);
         }
         counts.push(count);
+        debug_assert!(
+            counts.len() <= PEER_PROCESSES_REMEMBERED_MAX,
+            "the counts of a peer fit into a hello"
+        );
     }
 
     /// The counts for a hello to `peer`.
