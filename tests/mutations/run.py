@@ -55,9 +55,19 @@ def build():
     """Returns the path of each test program, by the name of its target."""
     command = ["cargo", "test", "--profile=checked", "--no-run", "--message-format=json-render-diagnostics"]
     packages = [f"--package=troupe-{package}" for package in PACKAGES]
-    output = subprocess.check_output(command + packages + TARGETS, cwd=ROOT)
+    output = subprocess.check_output(command + packages + TARGETS + without_assertions(), cwd=ROOT)
     messages = map(json.loads, output.splitlines())
     return {message["target"]["name"]: message["executable"] for message in messages if message.get("executable")}
+
+
+def without_assertions():
+    """Returns cargo's options that turn the cores' assertions off.
+
+    An assertion would stop many a bug at its cause, and the oracle that the bug is meant to prove would never see it.
+    `troupe-base` keeps them, because its simulated clock and limits exist only in such a build.
+    """
+    names = [tomllib.loads(path.read_text())["package"]["name"] for path in ROOT.glob("actors/*/Cargo.toml")]
+    return [f"--config=profile.checked.package.{name}.debug-assertions=false" for name in names if name != "troupe-base"]
 
 
 def verdicts(programs, table, wanted):
