@@ -11,7 +11,7 @@
 //!
 //! Invariants, each tested in [`core`]:
 //!
-//! * an owner's batches are applied and answered in arrival order;
+//! * an owner's batches are applied and acknowledged in arrival order;
 //! * a batch is answered once, after its commit or when it is refused;
 //! * a batch that depends on a refused one is refused too (the fence).
 
