@@ -98,10 +98,11 @@ fn the_commands_that_errors_suggest_import_the_file() {
             &["\"a,b\",\"c\"\n\"1,2\",3\n", "\"a\",\"b;c\"\n1,2;3\n"],
         ),
         (
-            r"printf 'n\nBob, Jr\nAnn'",
+            r"printf 'n\na,b\n1,2\nAnn'",
             "--pk in --sk-row-number",
-            &["n\n\"Bob, Jr\"\nAnn\n", "n\nAnn\n"],
+            &["n\n\"a,b\"\n\"1,2\"\nAnn\n", "a,b\n1,2\n", "n\nAnn\n"],
         ),
+        (r"printf 'sep=;\r\nid;n\r\n1;ö'", BY_ID, &[one]),
         (r"printf '# a\nb\n1'", "", &["b\n1\n", "\"# a\"\nb\n1\n"]),
         (
             r"printf 'id,n\n1\n2,b'",

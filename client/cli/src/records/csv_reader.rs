@@ -4,11 +4,10 @@
 //! its line numbers are too low after CRLF or a blank line. So each row is compared with the bytes
 //! that it was parsed from, and the lines are counted in those.
 
-use super::dialect::{Dialect, Quotes, has_regular_quotes};
+use super::dialect::{Dialect, Quotes, ReadOptions, has_regular_quotes};
 use super::fault::Fault;
 use super::header::field_names;
 use super::input::{Input, Place, RECORD_BYTES_MAX, ReadError, Stream};
-use super::reader::ReadOptions;
 use super::record::{Record, check_distinct, no_such_field};
 use csv::{ByteRecord, StringRecord};
 use std::collections::VecDeque;

@@ -1,7 +1,6 @@
 //! How a table separates and quotes its cells, as far as its start and the user tell.
 
 use super::fault::Fault;
-use super::reader::ReadOptions;
 use super::record::RecordFormat;
 use csv::ByteRecord;
 use std::io::Read;
@@ -11,6 +10,18 @@ pub(super) const DELIMITERS: [u8; 4] = *b"\t|;,";
 
 /// How many rows are compared with the header to choose a delimiter.
 const ROWS_COMPARED: usize = 10;
+
+/// What the user has said about a file.
+#[derive(Default)]
+pub(crate) struct ReadOptions<'a> {
+    /// Without it and without a delimiter, the first character decides.
+    pub(crate) format: Option<RecordFormat>,
+    /// Only for CSV.
+    pub(crate) delimiter: Option<u8>,
+    pub(crate) allows_short_rows: bool,
+    /// A table's header must name them.
+    pub(crate) key_fields: Vec<&'a str>,
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct Dialect {
@@ -31,6 +42,10 @@ pub(super) enum Quotes {
 
 impl Dialect {
     pub(super) fn of(head: &[u8], options: &ReadOptions<'_>) -> Result<Self, Fault> {
+        if let Some([_, b'\r' | b'\n', ..]) = head.strip_prefix(b"sep=") {
+            return Err(Fault::DelimiterLine);
+        }
+
         let dialect = |delimiter, quotes| Ok(Self { delimiter, quotes });
         match (options.format, options.delimiter) {
             (Some(RecordFormat::TsvPlain), _) => return dialect(b'\t', Quotes::AreText),

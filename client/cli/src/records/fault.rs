@@ -22,6 +22,8 @@ pub(crate) enum Fault {
     /// With the number of their lines.
     #[error("begins with comments, or with a header that looks like one")]
     Comments(usize),
+    #[error("begins with Excel's line `sep=`, which is no header")]
+    DelimiterLine,
     #[error("is a table with more than one possible delimiter")]
     UnclearDelimiter(Vec<char>),
     #[error("has a cell that begins with a quote, which may or may not be part of its text")]

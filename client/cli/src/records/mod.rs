@@ -16,9 +16,10 @@ mod record;
 mod wrapper;
 mod writer;
 
+pub(crate) use dialect::ReadOptions;
 pub(crate) use fault::Fault;
 pub(crate) use input::{Input, Lines, Place, ReadError, TextEncoding};
-pub(crate) use reader::{ReadOptions, RecordReader};
+pub(crate) use reader::RecordReader;
 pub(crate) use record::{Record, RecordFormat, field_list};
 pub(crate) use writer::{RecordWriter, WriteError};
 

@@ -1,23 +1,12 @@
 //! Reads records of any form, one at a time.
 
 use super::csv_reader::CsvReader;
+use super::dialect::ReadOptions;
 use super::input::{Input, Place, ReadError};
 use super::json_reader::ArrayReader;
 use super::jsonl_reader::JsonlReader;
 use super::record::{Record, RecordFormat};
 use super::wrapper::check_unwrapped;
-
-/// What the user has said about a file.
-#[derive(Default)]
-pub(crate) struct ReadOptions<'a> {
-    /// Without it and without a delimiter, the first character decides.
-    pub(crate) format: Option<RecordFormat>,
-    /// Only for CSV.
-    pub(crate) delimiter: Option<u8>,
-    pub(crate) allows_short_rows: bool,
-    /// A table's header must name them.
-    pub(crate) key_fields: Vec<&'a str>,
-}
 
 pub(crate) enum RecordReader {
     Csv(Box<CsvReader>),

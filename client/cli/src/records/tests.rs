@@ -239,6 +239,17 @@ fn a_header_that_repeats_a_name_comes_back_as_it_was() {
 }
 
 #[test]
+fn the_line_that_tells_excel_the_delimiter_is_never_the_header() {
+    for format in [None, Some(RecordFormat::Csv)] {
+        assert_eq!(
+            read_as("sep=;\r\nid;n\r\n1;a\r\n", format, &[]),
+            ["end: the file begins with Excel's line `sep=`, which is no header"]
+        );
+    }
+    assert_eq!(read("sep=,id\na,1"), [r#"2 {"sep=":"a","id":"1"}"#]);
+}
+
+#[test]
 fn a_path_leads_to_a_nested_key_unless_a_field_has_that_name() {
     let parse = |json: &str| Record::parse(json.as_bytes()).unwrap();
     let nested = r#"{"_id":{"$oid":"5f"},"a":{"b":1,"c.d":{"e":2}},"a.b":3}"#;

@@ -55,14 +55,13 @@ impl Advice {
                 )
             }
             Fault::Comments(lines) => self.for_comments(*lines),
+            Fault::DelimiterLine => self.piped_as_text("tail -n +2").offer("Leave it out"),
             Fault::UnclearDelimiter(delimiters) => self.for_delimiters(delimiters),
             Fault::UnclearQuote { has_tabs } => self.for_quotes(*has_tabs),
             Fault::RowLength { cells, names } if cells < names => self
                 .changed(|import| import.records.allow_short_rows = true)
                 .offer("If rows omit their last cells, and the file is not cut off"),
-            Fault::RowLength { names: 1, .. } => self
-                .in_format(RecordFormat::TsvPlain)
-                .offer("If the file has one column, and its commas are part of the text"),
+            Fault::RowLength { names: 1, .. } => self.for_single_name(),
             Fault::Wrapped(arrays) => self.for_arrays(arrays),
             Fault::Unclosed | Fault::Continued => {
                 let purpose = format!(
@@ -129,6 +128,16 @@ impl Advice {
         .join("\n")
     }
 
+    fn for_single_name(&self) -> String {
+        [
+            self.in_format(RecordFormat::TsvPlain)
+                .offer("If the file has one column, and its commas are part of the text"),
+            self.piped_as_text("tail -n +2")
+                .offer("If the first line is a title"),
+        ]
+        .join("\n")
+    }
+
     fn for_delimiters(&self, delimiters: &[char]) -> String {
         let offer = |delimiter: &char| {
             self.changed(|import| import.records.delimiter = Some(*delimiter as u8))
@@ -146,7 +155,7 @@ impl Advice {
             self.in_format(RecordFormat::TsvPlain)
                 .offer("If quotes are part of the text, as in most dumps and data sets"),
             self.in_format(enclosed)
-                .offer("If quotes enclose cells, as spreadsheets, R and pandas write them"),
+                .offer("If quotes enclose cells, as spreadsheets and pandas write them"),
         ]
         .join("\n")
     }

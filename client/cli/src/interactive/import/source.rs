@@ -1,7 +1,7 @@
 //! The items of an import: the lines of an export, or records with the keys that the user names.
 
 use crate::failure::Failure;
-use crate::output::Line;
+use crate::output::{Line, printable};
 use crate::records::{
     Fault, Input, Lines, Place, ReadError, ReadOptions, Record, RecordFormat, RecordReader,
 };
@@ -71,7 +71,7 @@ impl RecordOptions {
 fn delimiter(text: &str) -> Result<u8, &'static str> {
     match text.as_bytes() {
         [byte] if byte.is_ascii_punctuation() && *byte != b'"' => Ok(*byte),
-        _ => Err("it must be one punctuation mark; for tabs, use --format tsv-plain or tsv-quoted"),
+        _ => Err("it must be one ASCII sign; for tabs, use --format tsv-plain or tsv-quoted"),
     }
 }
 
@@ -123,8 +123,11 @@ impl<'a> Source<'a> {
 }
 
 fn parse(text: &[u8]) -> Result<Line, Fault> {
-    let line: Line = serde_json::from_slice(text)
-        .map_err(|error| format!("is not an exported item ({error})"))?;
+    let line: Line = serde_json::from_slice(text).map_err(|error| {
+        // The parser quotes the names of unknown fields as they are.
+        let cause = printable(&error.to_string());
+        format!("is not an exported item ({cause})")
+    })?;
     if line.v.is_empty() {
         return Err("has no value, not even null".into());
     }
@@ -132,4 +135,15 @@ fn parse(text: &[u8]) -> Result<Line, Fault> {
         return Err("needs one entry in `expires` for each value".into());
     }
     Ok(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_of_an_unknown_field_cannot_control_the_terminal() {
+        let fault = parse(br#"{"\u001b[2J\nhint":1}"#).err().unwrap();
+        assert!(fault.to_string().contains(r"\u{1b}[2J\nhint"), "{fault}");
+    }
 }
