@@ -212,6 +212,9 @@ pub struct ControlSnapshot {
     pub deleted_buckets: Vec<DeletedBucket>,
     /// The permissions that existing keys had on each deleted bucket. They allow nothing.
     pub former_grants: BTreeMap<BucketId, BTreeMap<KeyId, (Permissions, Prefixes)>>,
+    /// For each bucket, the permissions that a command has denied to existing keys, and that none
+    /// has granted since. A restore must not give them back.
+    pub denied: BTreeMap<BucketId, BTreeMap<KeyId, Permissions>>,
     /// The ids of all buckets, including deleted ones. None is used again.
     pub bucket_ids: BTreeSet<BucketId>,
     /// The ids of deleted keys. None is used again.
@@ -360,6 +363,7 @@ impl ControlSnapshot {
             trusted,
             deleted_buckets: state.deleted_buckets().collect(),
             former_grants: BTreeMap::new(),
+            denied: BTreeMap::new(),
             bucket_ids: state.buckets.keys().copied().collect(),
             deleted_keys: state
                 .keys
@@ -423,6 +427,11 @@ impl ControlSnapshot {
 
     fn link_permissions(&mut self, state: &ControlState) {
         for ((key, id), permission) in &state.permissions {
+            let denied = permission.denied();
+            if denied.any() && self.keys.contains_key(key) {
+                self.denied.entry(*id).or_default().insert(*key, denied);
+            }
+
             let Some(key) = self.keys.get_mut(key).filter(|_| permission.get().any()) else {
                 continue;
             };

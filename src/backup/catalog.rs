@@ -238,6 +238,18 @@ impl BucketEntry {
         });
     }
 
+    /// Takes from each key's grant what it is `denied`.
+    pub(crate) fn deny(&mut self, denied: &BTreeMap<String, Permissions>) {
+        self.grants.retain_mut(|grant| {
+            let denied = denied.get(&grant.key).copied().unwrap_or_default();
+            let held = &mut grant.permissions;
+            held.read &= !denied.read;
+            held.write &= !denied.write;
+            held.owner &= !denied.owner;
+            held.any()
+        });
+    }
+
     fn refers_to(&self, key: &KeyEntry) -> bool {
         self.grants.iter().any(|grant| grant.key == key.id)
             || self.local_aliases.iter().any(|(id, _)| *id == key.id)

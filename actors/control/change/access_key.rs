@@ -200,6 +200,16 @@ impl PermissionState {
         }
     }
 
+    /// The permissions that were denied by a command, unlike those that were never granted.
+    pub(crate) fn denied(&self) -> Permissions {
+        let held = self.get();
+        Permissions {
+            read: !held.read && self.read.timestamp() != Timestamp::ZERO,
+            write: !held.write && self.write.timestamp() != Timestamp::ZERO,
+            owner: !held.owner && self.owner.timestamp() != Timestamp::ZERO,
+        }
+    }
+
     /// The prefixes of the current permissions.
     pub fn prefixes(&self) -> Prefixes {
         let of = |permission: &ItemPermission| {

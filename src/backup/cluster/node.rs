@@ -14,6 +14,7 @@ use crate::record::{BackupTime, Record, RecordValue, decode, encode};
 use crate::repository::names::RunId;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use tokio::time::timeout;
 use troupe_base::clock::wall_now;
@@ -170,6 +171,7 @@ impl BackupService {
             Request::DeletedKeys => encode(&deleted_keys(control)),
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
+            Request::Denied(bucket) => encode(&denied(control, *bucket)),
             Request::Note { run, number } => encode(&matches!(
                 timeout(NOTE_PATIENCE, self.note(*run, *number)).await,
                 Ok(Ok(()))
@@ -361,6 +363,14 @@ fn former_grants(control: &Control, bucket: &BucketEntry) -> Option<Vec<GrantEnt
             .map(|(key, grant)| GrantEntry::new(key.to_string(), grant.clone()))
             .collect(),
     )
+}
+
+fn denied(control: &Control, bucket: BucketId) -> BTreeMap<String, Permissions> {
+    let control = control.snapshot();
+    let denied = control.denied.get(&bucket).into_iter().flatten();
+    denied
+        .map(|(key, permissions)| (key.to_string(), *permissions))
+        .collect()
 }
 
 /// Returns whether the bucket exists now.

@@ -16,7 +16,7 @@ use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
 use troupe_replication::BackupHistory;
 use troupe_shard::LogPosition;
 
-const VERSION: u8 = 6;
+const VERSION: u8 = 7;
 
 /// A request of a backup or a restore. It is safe to repeat.
 pub struct BackupRequest(pub(crate) Request);
@@ -87,6 +87,8 @@ pub(crate) enum Request {
     History,
     /// See [`troupe_replication::Replicas::set_origin`]. Answered by `()`.
     SetOrigin(BucketId, BackupHistory),
+    /// What each key was denied on a bucket in this cluster: `BTreeMap<String, Permissions>`.
+    Denied(BucketId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -192,6 +194,7 @@ impl BackupRequest {
             | Request::Changes { .. }
             | Request::Hold { .. }
             | Request::FormerGrants(_)
+            | Request::Denied(_)
             | Request::DeletedKeys
             | Request::History
             | Request::Note { .. }
@@ -251,6 +254,7 @@ impl BackupRequest {
                 format!("restore {} items of bucket {bucket}", records.len())
             }
             Request::FormerGrants(bucket) => format!("read the grants of bucket {}", bucket.id),
+            Request::Denied(bucket) => format!("read the grants of bucket {bucket}"),
             Request::SetOrigin(bucket, _) => format!("restore the history of bucket {bucket}"),
             Request::DeletedKeys => "list the deleted keys".to_owned(),
             Request::CreateBucket(bucket) => format!("create bucket {bucket}"),

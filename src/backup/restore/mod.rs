@@ -50,6 +50,9 @@ const NO_MARKER_KEYS: &str = "The backup holds no secrets or was made with --buc
     copies will take this restore for a loss, and write back what was deleted since their last \
     sync. For a planned move, back up all buckets, encrypted or with --plain-secrets.";
 
+const SIGNED_OUT: &str = "Temporary credentials from before the restore are refused, in all buckets \
+    of the keys that it restores.";
+
 const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
                       it is the right one, with --dry-run or --into.";
 
@@ -339,6 +342,7 @@ impl<'a> Restore<'a> {
                 source,
                 options.into.as_ref().map(Alias::as_str),
             )?;
+            self.check_no_other_partitions(&target).await?;
 
             // The interrupted restore may have been of another time.
             let is_private = matches!(
@@ -421,8 +425,8 @@ impl<'a> Restore<'a> {
     }
 
     /// Items go back in time, but revocations do not. So this takes away what is lacking in the
-    /// newest backups that follow the `chosen` one, whatever their times, and what a bucket lacked
-    /// when it was deleted in this cluster.
+    /// newest backups that follow the `chosen` one, whatever their times, what a bucket lacked
+    /// when it was deleted in this cluster, and what this cluster has denied on one that exists.
     async fn keep_revoked(
         &mut self,
         catalog: &mut Catalog,
@@ -444,6 +448,11 @@ impl<'a> Restore<'a> {
             if let Some(former) = former {
                 target.settings.restrict_grants(&former);
             }
+            if let Some(id) = target.id() {
+                let denied = self.cluster.ask(Request::Denied(id)).await?;
+                target.settings.deny(&denied);
+            }
+
             let grants = &mut target.settings.grants;
             grants.retain(|grant| catalog.keys.iter().any(|key| key.id == grant.key));
             revoked.extend(
@@ -602,6 +611,27 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
+    /// A copy of some partitions is often handed to their user, so it must hold no others. Deleting
+    /// those that an interrupted restore has left would still show their keys, as tombstones.
+    async fn check_no_other_partitions(&self, target: &Target) -> Result<(), BackupError> {
+        let filter = &self.options.partitions;
+        let is_partial_copy = self.options.into.is_some() && *filter != PartitionFilter::All;
+        let Some(id) = target.id().filter(|_| is_partial_copy) else {
+            return Ok(());
+        };
+
+        let partitions = self.cluster.partitions(id, "");
+        let has_others = partitions.try_any(|listed| ready(!filter.admits(&listed.key)));
+        if has_others.await? {
+            return Err(BackupError::Refused(format!(
+                "an interrupted restore into `{}` has left other partitions than the chosen ones in the \
+                 bucket {id}: give --into another name",
+                target.settings.name()
+            )));
+        }
+        Ok(())
+    }
+
     fn plan_keys(&mut self, keys: Vec<KeyEntry>, deleted: &BTreeSet<String>) {
         if !self.is_same_cluster {
             self.restricted_keys.clone_from(&keys);
@@ -643,9 +673,7 @@ impl<'a> Restore<'a> {
         }
 
         if !self.restricted_keys.is_empty() {
-            self.report
-                .warnings
-                .push("Temporary credentials from before the restore are refused.".to_owned());
+            self.report.warnings.push(SIGNED_OUT.to_owned());
         }
     }
 
@@ -664,8 +692,12 @@ impl<'a> Restore<'a> {
                 ));
             }
             if target.is_new() && into.is_none() && *partitions != PartitionFilter::All {
+                let rest = match target.id() {
+                    Some(_) => ", and what an interrupted restore has left of others",
+                    None => "",
+                };
                 self.report.warnings.push(format!(
-                    "The bucket `{name}` returns with only the chosen partitions."
+                    "The bucket `{name}` returns with only the chosen partitions{rest}."
                 ));
             }
         }

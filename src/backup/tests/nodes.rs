@@ -119,6 +119,7 @@ fn a_token_for_backups_writes_nothing_and_the_audit_log_has_all_that_reads_or_wr
             false,
         ),
         (Request::FormerGrants(entry()), false, false),
+        (Request::Denied(BUCKET), false, false),
         (Request::DeletedKeys, false, false),
         (write(&[], true), false, false),
         (write(&[], false), true, false),
@@ -347,7 +348,7 @@ fn a_note_is_read_through_another_node_although_its_own_is_away() {
 }
 
 #[test]
-fn a_copy_whose_restore_was_interrupted_keeps_nothing_of_another_time() {
+fn a_copy_whose_restore_was_interrupted_keeps_nothing_of_another_time_or_selection() {
     with_nodes(1, 1, async |cluster| {
         let node = &cluster.nodes[0];
         let service = service(node);
@@ -389,6 +390,14 @@ fn a_copy_whose_restore_was_interrupted_keeps_nothing_of_another_time() {
             mode: RestoreMode::Missing,
             revives_access: false,
         };
+        let of_another_user = RestoreOptions {
+            partitions: PartitionFilter::One(PartitionKey::new("another").unwrap()),
+            ..options.clone()
+        };
+        let plan = Restore::plan(Cluster(&service), &repository, &of_another_user, &meter);
+        let refusal = plan.await.err().unwrap().to_string();
+        assert!(refusal.contains("has left other partitions"), "{refusal}");
+
         let plan = Restore::plan(Cluster(&service), &repository, &options, &meter);
         let buckets = plan.await.unwrap().apply().await.unwrap().buckets;
         assert_eq!((buckets[0].items.changed, buckets[0].items.deleted), (1, 1));

@@ -49,7 +49,7 @@ const STEPS: usize = 70;
 const THREADS: usize = 6;
 
 /// The test fails unless each of these has happened.
-const EFFECTS: [&str; 22] = [
+const EFFECTS: [&str; 23] = [
     "a single backup",
     "a continuous backup",
     "a backup of some buckets",
@@ -68,6 +68,7 @@ const EFFECTS: [&str; 22] = [
     "a restore is interrupted",
     "access is revived",
     "a right stays revoked",
+    "a right stays denied",
     "a key is created",
     "a key stays deleted",
     "a key gets an earlier expiry",

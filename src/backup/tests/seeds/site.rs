@@ -9,7 +9,7 @@ use futures_util::future::LocalBoxFuture;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +48,8 @@ pub(super) struct Site {
     pub(super) notes: RefCell<BTreeMap<RunId, u64>>,
     /// If set, the site acts as a copy that has only these notes.
     pub(super) notes_of_copy: RefCell<Option<BTreeMap<RunId, u64>>>,
+    /// Every denial that its operator has made.
+    denials: RefCell<Vec<(BucketId, KeyId, Permissions)>>,
     rng: RefCell<StdRng>,
 }
 
@@ -68,6 +70,7 @@ impl Site {
             writes_left: Cell::new(usize::MAX),
             notes: RefCell::default(),
             notes_of_copy: RefCell::default(),
+            denials: RefCell::default(),
             rng: rng.into(),
         }
     }
@@ -111,6 +114,26 @@ impl Site {
     /// Many random commands are refused, which changes nothing.
     async fn order(&self, command: Command) {
         let _ = self.service.control.change(command).await;
+    }
+
+    async fn deny(&self, id: BucketId, key: KeyId, permissions: Permissions) {
+        let command = Command::Deny {
+            key,
+            id,
+            permissions,
+        };
+        if self.service.control.change(command).await.is_ok() {
+            self.denials.borrow_mut().push((id, key, permissions));
+        }
+    }
+
+    /// The rights on a bucket that were ever denied.
+    fn denied(&self, bucket: BucketId) -> BTreeSet<(String, &'static str)> {
+        let denials = self.denials.borrow();
+        let of_bucket = denials.iter().filter(|(id, ..)| *id == bucket);
+        of_bucket
+            .flat_map(|&(_, key, denied)| rights(key, &(denied, Prefixes::default())).into_keys())
+            .collect()
     }
 
     async fn create_bucket(&self, name: &str) {
@@ -221,11 +244,7 @@ impl Site {
                 expires_ms,
                 may_create_buckets,
             }),
-            17..20 => Command::Deny {
-                key,
-                id,
-                permissions,
-            },
+            17..20 => return self.deny(id, key, permissions).await,
             20 => Command::DeleteKey { id: key },
             21 if control.bucket(id).unwrap().global_aliases.len() > 1 => {
                 let alias = self.pick(&control.bucket(id).unwrap().global_aliases);
@@ -324,6 +343,10 @@ impl Site {
             };
             let keys = control.keys().into_iter();
             let grants = keys.filter_map(|key| Some(rights(key.id, key.grant(id)?)));
+            let held: Rights = grants.flatten().collect();
+            let mut denied = self.denied(id);
+            denied.retain(|right| state.keys.contains_key(&right.0) && !held.contains_key(right));
+
             let local_names = bucket.local_aliases.iter();
             let origin = self.service.replicas.origin(id, usize::MAX).await.unwrap();
             let plain = Bucket {
@@ -335,7 +358,8 @@ impl Site {
                 local_names: local_names
                     .map(|(key, name)| (key.to_string(), name.to_string()))
                     .collect(),
-                rights: grants.flatten().collect(),
+                rights: held,
+                denied,
                 quotas: bucket.quotas,
                 cors_rules: bucket.cors_rules.clone(),
                 is_imported: control.imported.contains(&Imported::Bucket(id)),

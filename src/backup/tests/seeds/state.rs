@@ -29,6 +29,8 @@ pub(super) struct Bucket {
     /// A key, and its name for the bucket.
     pub(super) local_names: BTreeSet<(String, String)>,
     pub(super) rights: Rights,
+    /// The rights that an operator has denied, and that the keys still lack.
+    pub(super) denied: BTreeSet<(String, &'static str)>,
     pub(super) quotas: Quotas,
     pub(super) cors_rules: Vec<CorsRule>,
     pub(super) is_imported: bool,
@@ -270,6 +272,12 @@ impl Restoration<'_> {
             for bound in [last_backed_up, when_deleted].into_iter().flatten() {
                 *rights = shared(rights, bound);
             }
+            let denied = part.existing.map(|id| &self.present.buckets[&id].denied);
+            for right in denied.into_iter().flatten() {
+                if rights.remove(right).is_some() {
+                    outcome.effects.push("a right stays denied");
+                }
+            }
             for (right, _) in before
                 .iter()
                 .filter(|(it, at)| rights.get(*it) != Some(*at))
@@ -402,6 +410,7 @@ fn add_settings(bucket: &mut Bucket, wanted: Bucket, rest: &State) {
     }
     for (right, prefix) in wanted.rights {
         if rest.keys.contains_key(&right.0) {
+            bucket.denied.remove(&right);
             bucket.rights.entry(right).or_insert(prefix);
         }
     }
