@@ -240,3 +240,24 @@ fn a_subscriber_proves_a_rollback_in_place_and_users_are_signed_out_once() {
         1
     );
 }
+
+#[test]
+#[ignore = "slow: run `.ci/run`"]
+fn a_key_without_room_for_revocations_is_told_what_helps() {
+    let node = Node::dev();
+    let key = &node.credentials.key_id;
+    let limit_to = |size| node.cli.run(&["key", "set", key, "--stored-bytes", size]);
+    let client = node.client();
+    let revoke = |number: usize| client.revoke(&json!({ "prefix": format!("{number:01000}") }));
+
+    limit_to("1MiB");
+    let refusal = (0..2000).map(revoke).find(|answer| answer.status == 403);
+    let refusal = refusal.expect("the room is bounded");
+    check_error(&refusal, 403, "QuotaExceeded");
+    assert!(refusal.text().contains("troupe key revoke"));
+
+    let long = "u".repeat(1000);
+    node.cli.run(&["key", "revoke", key, "--prefix", &long]);
+    limit_to("4MiB");
+    wait_for_status("there is room again", 204, || revoke(2000));
+}

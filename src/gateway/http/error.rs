@@ -216,6 +216,10 @@ pub enum ApiError {
     /// The bucket was closed between the last check and the commit.
     #[error("the deletion of the bucket began during the write: the write may or may not be kept")]
     BucketClosedMeanwhile,
+    #[error(
+        "the revocations of this access key have used up their {bytes_max} bytes, nothing was revoked: have an operator run `troupe key revoke`, and raise the key's limit of stored bytes above that size"
+    )]
+    TooManyRevocations { bytes_max: u64 },
     /// The write was not acknowledged.
     #[error(transparent)]
     Write(#[from] WriteError),
@@ -355,6 +359,7 @@ impl ApiError {
             E::ContentEncoding => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType"),
             E::BodyTimeout => (StatusCode::REQUEST_TIMEOUT, "RequestTimeout"),
             E::Write(error) => write_status(error),
+            E::TooManyRevocations { .. } => (StatusCode::FORBIDDEN, "QuotaExceeded"),
             E::BucketClosing => (StatusCode::CONFLICT, "OperationAborted"),
             E::Read(error) => read_status(error),
             E::CutOff

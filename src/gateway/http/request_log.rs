@@ -344,7 +344,9 @@ pub(super) fn reason(error: &ApiError, key: Option<&AccessKey>) -> &'static str 
             needed: Access::Write,
         } => "no_write_permission",
         ApiError::CorsForbidden => "cors",
-        ApiError::Write(WriteError::QuotaExceeded(_)) => "quota",
+        ApiError::Write(WriteError::QuotaExceeded(_)) | ApiError::TooManyRevocations { .. } => {
+            "quota"
+        }
         other => other.code(),
     }
 }

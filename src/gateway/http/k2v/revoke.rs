@@ -103,7 +103,13 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     Outcome::later(async move {
         despite_hang_up(write)
             .await
-            .unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote)))?;
+            .unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote)))
+            .map_err(|error| match error {
+                // The usual advice is to delete values, which frees none of this room.
+                WriteError::QuotaExceeded(_) => ApiError::TooManyRevocations { bytes_max },
+                other => other.into(),
+            })?;
+
         // Credentials that are issued after the answer must not fall into the revoked millisecond.
         sleep(Duration::from_millis(1)).await;
         Ok(HttpResponse::NoContent().finish())
