@@ -143,24 +143,23 @@ async function deleteNotebook(user, { title }) {
   const notebook = nameOf(user, title)
   const sortKey = `member/${user}/${notebook}`
   const deleting = { state: 'deleting', mayWrite: true }
-  if (!(await tryTransact([{ sortKey, set: deleting, condition: 'exists' }]))) return
-  for (const [guest] of await sharesUnder(`guest/${notebook}/`)) {
-    await access.transact([
-      { sortKey: `member/${guest}/${notebook}`, delete: true },
-      { sortKey: `guest/${notebook}/${guest}`, delete: true },
-    ])
-  }
+  const marked = await tryTransact([{ sortKey, set: deleting, condition: 'exists' }])
+  if (!marked) return
 
-  // Nobody gets new credentials by now, so nothing is written behind the deletion.
+  // Users are revoked, and not the prefix. The store keeps each revoked name for good, so ever new
+  // titles would use up the room for revocations.
+  for (const [guest] of await sharesUnder(`guest/${notebook}/`)) await endShare(notebook, guest)
+  await kv.revoke({ subject: user })
+
+  // Nobody has credentials by now, so nothing is written behind the deletion.
   const prefix = `notebooks/${notebook}/`
-  await kv.revoke(prefix)
   for await (const { partitionKey } of kv.partitions({ prefix })) {
     await kv.partition(partitionKey).deleteRange({ all: true })
   }
 
   // The owner sees the notebook, and can try again, until these steps have succeeded.
   await tryTransact([
-    { sortKey, delete: true, condition: 'exists' },
+    { sortKey, delete: true, condition: marked[0].etag },
     { sortKey: `count/${user}`, add: -1 },
   ])
 }
@@ -246,11 +245,10 @@ async function sharesUnder(prefix) {
   return shares
 }
 
-/** Returns false if a condition does not hold. */
+/** Returns the operations' results, or false if a condition does not hold. */
 async function tryTransact(operations) {
   try {
-    await access.transact(operations)
-    return true
+    return await access.transact(operations)
   } catch (error) {
     if (error instanceof PreconditionFailed) return false
     throw error

@@ -316,9 +316,11 @@ def a_notebook_is_declined_left_and_deleted(site: Site, ann: Page, bob: Page) ->
     invite("Accept")
     expect(text(bob, 0)).to_have_value("Porto")
     bob.evaluate(KEEP_CREDENTIALS, trip)
+    ann.evaluate(KEEP_CREDENTIALS, trip)
     confirm(menu(ann).get_by_text("Delete notebook"))
     expect(notebooks(ann).locator("option")).to_have_text(["Home", "Notes"])
-    assert bob.evaluate(READ, "notebooks/ann/Trip/notes") == "RevokedToken"
+    for member in (ann, bob):
+        assert member.evaluate(READ, "notebooks/ann/Trip/notes") == "RevokedToken"
     bob.evaluate("dispatchEvent(new Event('focus'))")
     bob.get_by_text("Remove from this device").click()
     expect(notebooks(bob).locator("option")).to_have_text(["Notes"])
