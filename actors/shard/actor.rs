@@ -463,6 +463,7 @@ impl ShardActor {
         stage(&mut self.core, &mut |key| lookup.row(key))
     }
 
+    /// Gives [`ShardCore::stage_register`] all that it reads, from one snapshot.
     fn stage_register(
         &mut self,
         now: WallMs,

@@ -129,7 +129,8 @@ impl OnPersisted for mpsc::UnboundedSender<Persisted> {
     }
 }
 
-/// The outcome of a batch. An owner receives its outcomes in the order of sending.
+/// The outcome of a batch. An owner receives its successes in the order of sending. A refusal may
+/// follow the success of a later batch.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct Persisted {
