@@ -242,6 +242,11 @@ impl WatchdogCore {
             }
         }
 
+        // Otherwise it could never recover, and the pings would stop for good.
+        debug_assert!(
+            self.stuck.iter().all(|part| counts.contains_key(part)),
+            "a thread that has ended is not stuck"
+        );
         if self.stuck.is_empty() {
             effects.push(Effect::Ping);
         }

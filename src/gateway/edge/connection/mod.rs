@@ -260,6 +260,12 @@ impl ConnectionCore {
     }
 
     fn enter(&mut self, phase: ConnectionPhase, now: Instant) {
+        // Otherwise a deadline could close the connection under a waiting poll.
+        debug_assert!(
+            !self.has_streams() || phase == ConnectionPhase::Streams,
+            "a connection with open streams only waits for their responses"
+        );
+
         self.phase = phase;
         self.since = now;
         self.is_in_handshake = false;
