@@ -92,6 +92,13 @@ pub(crate) fn decide(
     options: &Options,
     now_s: u64,
 ) -> Decision {
+    // Otherwise a write of this copy would pass for one of the target's clients.
+    debug_assert_eq!(
+        record.observe(source).observe(target),
+        record,
+        "the record has observed both sides"
+    );
+
     if source.content == target.content {
         // A tombstone is copied once, for clients that poll across the move.
         let lacks_tombstone =

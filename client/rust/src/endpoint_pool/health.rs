@@ -48,6 +48,11 @@ impl Health {
     /// The endpoint for a call.
     pub(super) fn choose(&mut self) -> usize {
         let chosen = self.preferred();
+        debug_assert!(
+            self.is_healthy(chosen) || !self.is_any_healthy(),
+            "an endpoint that is down gets a call only if all are"
+        );
+
         self.attempts += 1;
         self.endpoints[chosen].last_attempt = self.attempts;
         chosen

@@ -64,6 +64,8 @@ struct Queue {
     runtime: runtime::Id,
     endpoint: usize,
     bucket_path: String,
+    /// It needs no bound of its own: it holds only the calls that were made until the task's next
+    /// turn.
     entries: mpsc::UnboundedSender<Entry>,
 }
 
