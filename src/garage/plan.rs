@@ -60,6 +60,14 @@ impl Plan {
         }
 
         planner.aliases(garage);
+        debug_assert!(
+            planner
+                .plan
+                .revocations
+                .iter()
+                .all(|change| matches!(change, ImportChange::Expire(..) | ImportChange::Deny(..))),
+            "the decrees of revocations hold no other change"
+        );
         planner.plan
     }
 
