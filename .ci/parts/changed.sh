@@ -15,13 +15,14 @@ parts_for() { # FILE
         *.rs | *Cargo.toml | Cargo.lock) echo lints ;;&
         *Cargo.toml | Cargo.lock | deny.toml) echo licences one_build ;;&
         actors/*) echo seeds ;;&
-        src/backup/* | src/garage/* | src/node/* | tests/cluster/*) echo cluster ;;&
+        src/admin/* | src/backup/* | src/cli/* | src/garage/* | src/node/* | tests/cluster/*) echo cluster ;;&
         src/admin/console/* | tests/console/*) echo console ;;&
         src/gateway/http/sigv4/* | tests/clients/signers/* | docs/how-to/clients.md) echo signers ;;&
-        docs/k2v-openapi.json | tests/clients/openapi/*) echo openapi ;;&
+        src/gateway/http/* | docs/k2v-openapi.json | tests/clients/openapi/*) echo openapi ;;&
         client/rust/* | client/cli/* | client/copy/* | tests/rust_client/* | tests/vectors/*) echo rust_client ;;&
         client/python/* | client/javascript/* | examples/notes/* | tests/clients/python_js/* | tests/clients/groups/* | tests/vectors/*) echo clients ;;&
         deploy/* | tests/deploy/*) echo deployment metrics ;;&
+        src/gateway/metrics/*) echo metrics ;;&
         src/gateway/edge/* | docs/how-to/proxy.md) echo proxies ;;&
         docs/*) echo book ;;&
         *.md) ! grep -qs 'tried by .ci/run' "$1" || echo first_command $(grep -qsE '^```(py|mjs)$' "$1" && echo clients) ;;
