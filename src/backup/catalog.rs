@@ -238,14 +238,15 @@ impl BucketEntry {
         });
     }
 
-    /// Takes from each key's grant what it is `denied`.
-    pub(crate) fn deny(&mut self, denied: &BTreeMap<String, Permissions>) {
+    /// Takes these permissions from the grant of `key`.
+    pub(crate) fn take_away(&mut self, key: &str, taken: Permissions) {
         self.grants.retain_mut(|grant| {
-            let denied = denied.get(&grant.key).copied().unwrap_or_default();
             let held = &mut grant.permissions;
-            held.read &= !denied.read;
-            held.write &= !denied.write;
-            held.owner &= !denied.owner;
+            if grant.key == key {
+                held.read &= !taken.read;
+                held.write &= !taken.write;
+                held.owner &= !taken.owner;
+            }
             held.any()
         });
     }

@@ -14,7 +14,6 @@ use crate::record::{BackupTime, Record, RecordValue, decode, encode};
 use crate::repository::names::RunId;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use tokio::time::timeout;
 use troupe_base::clock::wall_now;
@@ -22,8 +21,8 @@ use troupe_base::ids::{BucketId, ClusterId, NodeId, Partition, PartitionKey, Sor
 use troupe_base::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::Item;
 use troupe_control::{
-    Command, Control, ControlError, ImportChange, Imported, LimitChanges, NameError, Permissions,
-    Quotas, Trusted,
+    Command, Control, ControlError, ControlSnapshot, ImportChange, Imported, LimitChanges,
+    NameError, Permissions, Quotas, Trusted,
 };
 use troupe_quorum::ReadError;
 use troupe_quorum::index::IndexEntry;
@@ -171,7 +170,7 @@ impl BackupService {
             Request::DeletedKeys => encode(&deleted_keys(control)),
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
-            Request::Denied(bucket) => encode(&denied(control, *bucket)),
+            Request::Denied(bucket, target) => encode(&denied(control, bucket, *target)),
             Request::Note { run, number } => encode(&matches!(
                 timeout(NOTE_PATIENCE, self.note(*run, *number)).await,
                 Ok(Ok(()))
@@ -350,13 +349,19 @@ fn note_key(run: RunId) -> Option<(PartitionKey, SortKey)> {
         .zip(SortKey::new(&run.to_string()).ok())
 }
 
-fn former_grants(control: &Control, bucket: &BucketEntry) -> Option<Vec<GrantEntry>> {
-    let control = control.snapshot();
-    let used = [bucket.id]
+/// The ids that a bucket of a backup has had in this cluster, the oldest first.
+fn used_ids(control: &ControlSnapshot, bucket: &BucketEntry) -> impl Iterator<Item = BucketId> {
+    [bucket.id]
         .into_iter()
         .chain(bucket.successors())
-        .take_while(|id| control.bucket_ids.contains(id));
-    let deleted = used.filter(|id| control.bucket(*id).is_none()).last()?;
+        .take_while(|id| control.bucket_ids.contains(id))
+}
+
+fn former_grants(control: &Control, bucket: &BucketEntry) -> Option<Vec<GrantEntry>> {
+    let control = control.snapshot();
+    let deleted = used_ids(&control, bucket)
+        .filter(|id| control.bucket(*id).is_none())
+        .last()?;
     let grants = control.former_grants.get(&deleted).into_iter().flatten();
     Some(
         grants
@@ -365,10 +370,18 @@ fn former_grants(control: &Control, bucket: &BucketEntry) -> Option<Vec<GrantEnt
     )
 }
 
-fn denied(control: &Control, bucket: BucketId) -> BTreeMap<String, Permissions> {
+/// A bucket that an earlier restore has made counts although it has another name by now.
+fn denied(
+    control: &Control,
+    bucket: &BucketEntry,
+    target: Option<BucketId>,
+) -> Vec<(String, Permissions)> {
     let control = control.snapshot();
-    let denied = control.denied.get(&bucket).into_iter().flatten();
-    denied
+    used_ids(&control, bucket)
+        .filter(|id| control.bucket(*id).is_some())
+        .chain(target)
+        .filter_map(|id| control.denied.get(&id))
+        .flatten()
         .map(|(key, permissions)| (key.to_string(), *permissions))
         .collect()
 }

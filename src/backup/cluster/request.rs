@@ -87,8 +87,9 @@ pub(crate) enum Request {
     History,
     /// See [`troupe_replication::Replicas::set_origin`]. Answered by `()`.
     SetOrigin(BucketId, BackupHistory),
-    /// What each key was denied on a bucket in this cluster: `BTreeMap<String, Permissions>`.
-    Denied(BucketId),
+    /// What each key was denied in this cluster on a bucket of a backup, on those that restores
+    /// have made of it, and on the given one: `Vec<(String, Permissions)>`.
+    Denied(BucketEntry, Option<BucketId>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -194,7 +195,7 @@ impl BackupRequest {
             | Request::Changes { .. }
             | Request::Hold { .. }
             | Request::FormerGrants(_)
-            | Request::Denied(_)
+            | Request::Denied(..)
             | Request::DeletedKeys
             | Request::History
             | Request::Note { .. }
@@ -253,8 +254,9 @@ impl BackupRequest {
             } => {
                 format!("restore {} items of bucket {bucket}", records.len())
             }
-            Request::FormerGrants(bucket) => format!("read the grants of bucket {}", bucket.id),
-            Request::Denied(bucket) => format!("read the grants of bucket {bucket}"),
+            Request::FormerGrants(bucket) | Request::Denied(bucket, _) => {
+                format!("read the grants of bucket {}", bucket.id)
+            }
             Request::SetOrigin(bucket, _) => format!("restore the history of bucket {bucket}"),
             Request::DeletedKeys => "list the deleted keys".to_owned(),
             Request::CreateBucket(bucket) => format!("create bucket {bucket}"),

@@ -40,7 +40,7 @@ use target::{Target, TargetState};
 use troupe_base::ids::BucketId;
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::MarkerKeys;
-use troupe_control::Alias;
+use troupe_control::{Alias, Permissions};
 use troupe_replication::{BackupHistory, ClusterHistory};
 
 const NEWER_BUCKETS: &str =
@@ -52,6 +52,9 @@ const NO_MARKER_KEYS: &str = "The backup holds no secrets or was made with --buc
 
 const SIGNED_OUT: &str = "Temporary credentials from before the restore are refused, in all buckets \
     of the keys that it restores.";
+
+const NOTHING_TO_REVIVE: &str = "--revive-access has no effect: only a deleted bucket or a whole \
+    cluster gets permissions from a backup. `troupe bucket allow` gives them.";
 
 const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
                       it is the right one, with --dry-run or --into.";
@@ -372,13 +375,17 @@ impl<'a> Restore<'a> {
         let is_recreated =
             options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
         if options.bucket.is_none() || is_recreated {
-            if !options.revives_access {
+            if options.revives_access {
+                self.warn_of_kept_expirations(&catalog.keys);
+            } else {
                 self.keep_revoked(&mut catalog, backup.manifest).await?;
             }
             self.learn_issued_ahead().await?;
             let deleted = self.cluster.ask(Request::DeletedKeys).await?;
             self.plan_keys(catalog.keys, &deleted);
             self.plan_grants();
+        } else if options.revives_access {
+            self.report.warnings.push(NOTHING_TO_REVIVE.to_owned());
         }
         self.warn_of_side_effects();
 
@@ -448,9 +455,13 @@ impl<'a> Restore<'a> {
             if let Some(former) = former {
                 target.settings.restrict_grants(&former);
             }
-            if let Some(id) = target.id() {
-                let denied = self.cluster.ask(Request::Denied(id)).await?;
-                target.settings.deny(&denied);
+
+            let denied: Vec<(String, Permissions)> = self
+                .cluster
+                .ask(Request::Denied(source.clone(), target.id()))
+                .await?;
+            for (key, permissions) in denied {
+                target.settings.take_away(&key, permissions);
             }
 
             let grants = &mut target.settings.grants;
@@ -536,16 +547,36 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
+    /// A restore lifts no restriction of a key that exists.
+    fn warn_of_kept_expirations(&mut self, keys: &[KeyEntry]) {
+        for key in keys {
+            let present = self.present.keys.iter().find(|it| it.id == key.id);
+            if let Some(expires_ms) = present.and_then(|it| it.expiry_before(key.expires_ms)) {
+                self.report.warnings.push(format!(
+                    "The key {} keeps its expiration: {}. `troupe key set` changes it.",
+                    key.id,
+                    BackupTime(expires_ms)
+                ));
+            }
+        }
+    }
+
     fn plan_grants(&mut self) {
         for Part { target, .. } in &self.parts {
             let held = target
                 .id()
                 .and_then(|id| self.present.bucket(id))
                 .map_or(&[][..], |bucket| &bucket.grants);
-            for grant in &target.settings.grants {
+
+            // A permission that is held stays as it is, also within its prefix.
+            let mut lacking = target.settings.clone();
+            for grant in held {
+                lacking.take_away(&grant.key, grant.permissions);
+            }
+
+            for grant in &lacking.grants {
                 let mut keys = self.present.keys.iter().chain(&self.keys);
-                let has_key = keys.any(|key| key.id == grant.key);
-                if has_key && !held.contains(grant) {
+                if keys.any(|key| key.id == grant.key) {
                     let name = target.settings.name();
                     self.report.grants.push(format!(
                         "{} on {name}: {}",

@@ -265,7 +265,7 @@ impl Model {
             }
             Request::History => encode(&ClusterHistory::default()),
             Request::DeletedKeys => encode(&Vec::<String>::new()),
-            Request::Denied(_) => encode(&BTreeMap::<String, troupe_control::Permissions>::new()),
+            Request::Denied(..) => encode(&Vec::<(String, troupe_control::Permissions)>::new()),
             Request::FormerGrants(_) => encode(&None::<Vec<GrantEntry>>),
             Request::Noted(run) => {
                 encode(&Some(self.notes.borrow().get(run).copied().unwrap_or(0)))

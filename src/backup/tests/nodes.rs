@@ -119,7 +119,7 @@ fn a_token_for_backups_writes_nothing_and_the_audit_log_has_all_that_reads_or_wr
             false,
         ),
         (Request::FormerGrants(entry()), false, false),
-        (Request::Denied(BUCKET), false, false),
+        (Request::Denied(entry(), None), false, false),
         (Request::DeletedKeys, false, false),
         (write(&[], true), false, false),
         (write(&[], false), true, false),
@@ -405,6 +405,73 @@ fn a_copy_whose_restore_was_interrupted_keeps_nothing_of_another_time_or_selecti
             node.control.snapshot().resolve_global("copy").unwrap().id,
             copy
         );
+    });
+}
+
+#[test]
+fn a_denial_on_a_restored_bucket_outlasts_its_renaming_and_another_restore() {
+    with_nodes(1, 1, async |cluster| {
+        let node = &cluster.nodes[0];
+        let service = service(node);
+        let change = async |command| node.control.change(command).await.unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let location = RepositoryLocation::Folder(folder.path().to_owned());
+        let repository = Repository::open_or_create(&location, None).unwrap();
+        let meter = Meter::default();
+
+        create_mail(node).await;
+        let create_key = BackupRequest(Request::CreateKey(access_key()));
+        service.call(&create_key).await.unwrap();
+        let key = access_key().id.parse().unwrap();
+        change(Command::Allow {
+            key,
+            id: BUCKET,
+            permissions: Permissions::ALL,
+        })
+        .await;
+        let options = BackupOptions::default();
+        let backup = crate::create(Cluster(&service), &repository, &options, &meter);
+        backup.await.unwrap();
+
+        let options = RestoreOptions {
+            bucket: Some("mail".to_owned()),
+            partitions: PartitionFilter::All,
+            into: None,
+            at: None,
+            mode: RestoreMode::Missing,
+            revives_access: false,
+        };
+        let restore = async || {
+            let plan = Restore::plan(Cluster(&service), &repository, &options, &meter);
+            plan.await.unwrap().apply().await.unwrap();
+            node.control.snapshot().resolve_global("mail").unwrap().id
+        };
+        change(Command::DeleteBucket {
+            id: BUCKET,
+            closed: None,
+        })
+        .await;
+        let id = restore().await;
+
+        let only_read = Permissions {
+            read: true,
+            ..Permissions::default()
+        };
+        change(Command::Deny {
+            key,
+            id,
+            permissions: only_read,
+        })
+        .await;
+        let [old, mail] = ["old", "mail"].map(|alias| alias.parse().unwrap());
+        change(Command::AddGlobalAlias { id, alias: old }).await;
+        change(Command::RemoveGlobalAlias { id, alias: mail }).await;
+
+        let again = restore().await;
+        assert_ne!(again, id);
+        let control = node.control.snapshot();
+        let held = control.key_by_id(key).unwrap().permissions(again);
+        assert!(!held.read && held.write);
     });
 }
 

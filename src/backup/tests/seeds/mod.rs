@@ -371,8 +371,12 @@ impl Story {
 
     async fn prune(&mut self) {
         let dice = &self.sites[0];
+        // A past day with several backups is rare, so it is mostly thinned and not deleted.
+        let days = self.points.chunk_by(|a, b| a.time.day() == b.time.day());
+        let must_thin = days.rev().skip(1).any(|day| day.len() > 1) && !dice.one_in(4);
+
         let cutoff = BackupTime(self.points[dice.below(self.points.len())].time.0 + 20);
-        let cutoff = if dice.one_in(2) {
+        let cutoff = if dice.one_in(2) || must_thin {
             BackupTime(self.points[0].time.0 - 1000)
         } else {
             cutoff
@@ -385,7 +389,8 @@ impl Story {
         {
             return;
         }
-        let thin = (!dice.one_in(3)).then(|| Duration::from_millis(dice.pick(&[1, 24 * HOUR_MS])));
+        let thin = (!dice.one_in(3) || must_thin)
+            .then(|| Duration::from_millis(dice.pick(&[1, 24 * HOUR_MS])));
         let thin_day = thin.map_or(0, |thin| BackupTime::now().minus(thin).day());
 
         let repository = self.reader(None);
@@ -524,6 +529,9 @@ impl Story {
         if let Some(id) = lost.filter(|_| site.one_in(3)) {
             site.delete_bucket(id).await;
         }
+        if name.is_none() && site.one_in(2) {
+            site.deny_a_held_right().await;
+        }
         let present = site.state(began).await;
 
         let at = if let Some(RestoreTime::At(at)) = options.at {
@@ -590,7 +598,8 @@ impl Story {
         }
         assert_eq!(site.state(began).await, expected.state, "{options:?}");
 
-        // The plan has named every right that the restore has given.
+        // The plan has named every right that the restore has given, and no other.
+        let mut given = 0;
         for (id, bucket) in &expected.state.buckets {
             let held = present.buckets.get(id).map(|it| &it.rights);
             for (right, prefix) in &bucket.rights {
@@ -604,8 +613,11 @@ impl Story {
                     is_old || grants.iter().any(is_named),
                     "{right:?}: {grants:?}"
                 );
+                given += usize::from(!is_old);
             }
         }
+        let named = grants.iter().map(|grant| grant.split(", ").count());
+        assert_eq!(named.sum::<usize>(), given, "{grants:?}");
 
         for (is_new, counts, _) in &expected.buckets {
             let happened = [

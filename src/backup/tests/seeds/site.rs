@@ -127,6 +127,19 @@ impl Site {
         }
     }
 
+    /// A random denial seldom meets a right that a backup has too.
+    pub(super) async fn deny_a_held_right(&self) {
+        let control = self.service.control.snapshot().clone();
+        let keys = control.keys().into_iter();
+        let grants: Vec<_> = keys
+            .flat_map(|key| key.buckets().map(|id| (id, key.id, key.permissions(id))))
+            .collect();
+        if !grants.is_empty() {
+            let (id, key, permissions) = self.pick(&grants);
+            self.deny(id, key, permissions).await;
+        }
+    }
+
     /// The rights on a bucket that were ever denied.
     fn denied(&self, bucket: BucketId) -> BTreeSet<(String, &'static str)> {
         let denials = self.denials.borrow();

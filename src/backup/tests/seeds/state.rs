@@ -161,10 +161,19 @@ impl Restoration<'_> {
         if self.bucket.is_none() || parts.iter().any(is_recreated) {
             let mut keys = self.points[0].state.keys.clone();
             keys.retain(|id, _| self.bucket.is_none() || parts[0].settings.refers_to(id));
-            if !self.options.revives_access {
+            if self.options.revives_access {
+                for (id, key) in &keys {
+                    let own_ms = self.present.keys.get(id).and_then(|own| own.expires_ms);
+                    if earlier(own_ms, key.expires_ms) != key.expires_ms {
+                        outcome.warnings.push(format!("{id} keeps its expiration"));
+                    }
+                }
+            } else {
                 self.keep_revoked(&mut keys, &mut parts, &mut outcome)?;
             }
             self.restore_keys(keys, &mut outcome);
+        } else if self.options.revives_access {
+            outcome.warnings.push("has no effect".to_owned());
         }
 
         let is_foreign = !self.is_same_cluster;
@@ -262,9 +271,9 @@ impl Restoration<'_> {
                 let id = state.named(&part.source.to_string());
                 Some(&state.buckets[&id.or(state.named(&part.name))?].rights)
             });
-            let used = part.ids(false).take_while(|id| self.is_used(*id));
-            let when_deleted = used.filter_map(|id| self.present.deleted_buckets.get(&id));
-            let when_deleted = when_deleted.last();
+            let used: Vec<_> = part.ids(false).take_while(|id| self.is_used(*id)).collect();
+            let deleted = &self.present.deleted_buckets;
+            let when_deleted = used.iter().rev().find_map(|id| deleted.get(id));
 
             let rights = &mut part.settings.rights;
             let before = rights.clone();
@@ -272,8 +281,9 @@ impl Restoration<'_> {
             for bound in [last_backed_up, when_deleted].into_iter().flatten() {
                 *rights = shared(rights, bound);
             }
-            let denied = part.existing.map(|id| &self.present.buckets[&id].denied);
-            for right in denied.into_iter().flatten() {
+            let related = used.iter().chain(&part.existing);
+            let related = related.filter_map(|id| self.present.buckets.get(id));
+            for right in related.flat_map(|bucket| &bucket.denied) {
                 if rights.remove(right).is_some() {
                     outcome.effects.push("a right stays denied");
                 }
