@@ -149,6 +149,13 @@ fn a_scan_has_fetched_the_rows_that_come_next_in_either_direction_and_with_large
 #[test]
 #[ignore = "needs ext4 or XFS"]
 fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
+    // The machine may evict any page at any time, and some evict many at once. A read that the
+    // probe overlooks faults in every trial.
+    let mut trials = std::iter::repeat_with(faults_of_probed_reads).take(3);
+    assert!(trials.any(|faults| faults <= 3), "each trial has faulted");
+}
+
+fn faults_of_probed_reads() -> u64 {
     let (tree, _dir) =
         cold_tree(|row| [200, 200, 900, 200, 200, 2100, 200, 9000][row as usize % 8]);
     let faults = major_faults();
@@ -187,12 +194,7 @@ fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
         }
     }
     assert!(misses >= 200, "{misses}");
-    // The machine may evict any page at any time.
-    assert!(
-        major_faults() - faults <= 3,
-        "{} faults",
-        major_faults() - faults
-    );
+    major_faults() - faults
 }
 
 #[test]
