@@ -335,7 +335,8 @@ const behaviours = {
     const old = await new Lock(items, 'left', { lease: 2 }).acquire()
     await new Lock(items, 'left').hold(async ({ fence }) => {
       equal([fence > old.fence, old.isHeld, old.signal.reason.name], [true, false, 'LockLost'])
-      equal([await old.renew(), await old.release()], [false, false])
+      // A release has only its lease to be answered in.
+      equal([await old.renew(), await answered(() => old.release())], [false, false])
     })
     await fails(LockLost, () => new Lock(items, 'broken').hold(() => items.delete('broken')))
     equal(await renewed, [true, true])
