@@ -150,8 +150,9 @@ def load(page, url: str, module: str) -> None:
             page.goto(url)
             return page.evaluate(f"import('/{module}').then(() => null)")
         except Error as error:
-            # The error page of a dropped attempt may arrive late, and interrupt the next one.
-            if "ERR_NETWORK_CHANGED" not in f"{error} {failures}" and "chrome-error://" not in str(error):
+            # The error page of a dropped attempt, or Chromium's own reload of it, may interrupt the next one.
+            is_interrupted = "chrome-error://" in str(error) or "interrupted by another navigation" in str(error)
+            if "ERR_NETWORK_CHANGED" not in f"{error} {failures}" and not is_interrupted:
                 raise
 
 
