@@ -508,9 +508,10 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(tcp.remote_addr().unwrap(), live);
-        drop(listener);
+        // Nothing listens on port 1, and the system gives it to no other test.
+        let closed = SocketAddr::from(([127, 0, 0, 1], 1));
         assert!(matches!(
-            connect(&SystemDialer, vec![live]).await,
+            connect(&SystemDialer, vec![closed]).await,
             Err(HandshakeError::Io(_))
         ));
         assert!(matches!(

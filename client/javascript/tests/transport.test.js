@@ -23,7 +23,8 @@ test('only Node.js with its own modules does without fetch', () => {
 })
 
 test('a write to the only endpoint was certainly not applied if its connection is refused', async () => {
-  const closedPort = await serving(() => {}, (port) => port)
+  // The system gives this port to no other test. `fetch` would refuse to try port 1.
+  const closedPort = 2
   const items = bucketAt(closedPort).partition('p')
   const writes = [items.create('a', '1'), items.incr('b'), items.incr('c')]
   await Promise.all(writes.map((write) => assert.rejects(write, Unavailable)))

@@ -151,7 +151,9 @@ fn a_scan_has_fetched_the_rows_that_come_next_in_either_direction_and_with_large
 fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
     // The machine may evict any page at any time, and some evict many at once. A read that the
     // probe overlooks faults in every trial.
-    let mut trials = std::iter::repeat_with(faults_of_probed_reads).take(3);
+    let mut trials = std::iter::repeat_with(faults_of_probed_reads)
+        .take(3)
+        .inspect(|faults| println!("{faults} faults"));
     assert!(trials.any(|faults| faults <= 3), "each trial has faulted");
 }
 

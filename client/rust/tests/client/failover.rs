@@ -12,7 +12,7 @@ async fn cluster(count: usize) -> (Arc<Store>, Vec<Server>) {
     let store = Arc::new(Store::default());
     let mut servers = Vec::new();
     for _ in 0..count {
-        servers.push(Server::start_with(Arc::clone(&store), "127.0.0.1:0".parse().unwrap()).await);
+        servers.push(Server::start_with(Arc::clone(&store)).await);
     }
     (store, servers)
 }
@@ -239,9 +239,9 @@ async fn a_write_that_was_not_sent_goes_elsewhere_and_one_of_unknown_outcome_as_
     }
     let (_, mut servers) = cluster(2).await;
     let bucket = bucket(&servers);
-    servers.remove(0).kill().await;
+    servers[0].kill().await;
     bucket.insert_item("p", "s", "v", None).await.unwrap();
-    assert_eq!(arrived(&servers), [1]);
+    assert_eq!(arrived(&servers), [0, 1]);
 }
 
 #[tokio::test]
@@ -266,9 +266,9 @@ async fn a_refused_call_does_not_fail_over() {
 
 #[tokio::test]
 async fn if_all_are_down_the_error_is_that_of_the_last_attempt() {
-    let (_, servers) = cluster(2).await;
+    let (_, mut servers) = cluster(2).await;
     let bucket = bucket(&servers);
-    for server in servers {
+    for server in &mut servers {
         server.kill().await;
     }
     let error = bucket.read_item("p", "s").await.unwrap_err();
@@ -293,14 +293,12 @@ async fn a_rolling_restart_is_not_seen_by_readers_nor_by_writers_with_tokens() {
             }
         }
     });
-    for index in 0..servers.len() {
-        let address = servers[index].address;
+    for server in &mut servers {
         // This keeps a call in flight whenever a server is stopped.
         bucket.read_item("p", "s").await.unwrap();
-        let server = servers.remove(index);
-        let store = server.kill().await;
+        server.kill().await;
         bucket.read_item("p", "s").await.unwrap();
-        servers.insert(index, Server::start_with(store, address).await);
+        server.listen().await;
     }
     bucket.insert_item("p", "s", "stop", None).await.unwrap();
     counting.await.unwrap().unwrap();

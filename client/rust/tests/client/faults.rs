@@ -8,7 +8,6 @@ use k2v_client::{
     BatchDelete, Bucket, CausalityToken, Error, K2vClient, KeyRange, Lock, PollRange, Queue,
     RepeatWrites, RetryPolicy, limits,
 };
-use tokio::net::TcpListener;
 
 use crate::server::{BUCKET, Fault, KEY, REGION, SECRET, Server, hold_clock};
 
@@ -236,21 +235,10 @@ async fn a_server_that_stays_silent_is_a_timeout() {
 
 #[tokio::test]
 async fn a_closed_port_is_a_connect_error_and_nothing_was_applied() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    drop(listener);
-    let policy = RetryPolicy {
-        backoff_base: Duration::ZERO,
-        ..RetryPolicy::default()
-    };
-    let client = K2vClient::builder(REGION, &endpoint, KEY, SECRET)
-        .retry(policy)
-        .build()
-        .unwrap();
-    let error = client
-        .insert_item(BUCKET, "p", "s", "v", None)
-        .await
-        .unwrap_err();
+    let mut server = Server::start().await;
+    server.kill().await;
+    let (bucket, endpoint) = (server.bucket(), server.endpoint());
+    let error = bucket.insert_item("p", "s", "v", None).await.unwrap_err();
     assert!(
         matches!(&error, Error::Connect { endpoint: named, .. } if *named == endpoint),
         "{error:?}"

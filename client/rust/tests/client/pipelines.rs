@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-use crate::server::{KEY, REGION, SECRET, hold_clock};
+use crate::server::{KEY, REGION, SECRET, Server, hold_clock};
 
 struct Node(TcpListener);
 
@@ -281,7 +281,10 @@ async fn after_an_end_at_any_byte_exactly_the_calls_with_a_whole_line_are_done()
 
 #[tokio::test]
 async fn each_call_learns_why_the_request_was_not_sent() {
-    let bucket = Node::start().await.bucket();
+    let mut server = Server::start().await;
+    server.kill().await;
+    let client = server.builder().retry(RetryPolicy::none()).build().unwrap();
+    let bucket = client.bucket("b");
     for outcome in join_all(["a", "b"].map(|sk| get(&bucket, sk))).await {
         let error = outcome.unwrap().unwrap_err();
         assert!(matches!(error, Error::Connect { .. }), "{error:?}");

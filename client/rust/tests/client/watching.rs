@@ -96,7 +96,6 @@ async fn a_watch_resumes_where_another_one_stopped() {
 async fn every_final_state_is_seen_though_the_server_is_killed_meanwhile() {
     const WRITES: usize = 300;
     let server = Server::start().await;
-    let address = server.address;
     let bucket = server.bucket();
     let interruptions = Arc::new(Mutex::new(0));
     let heard = Arc::clone(&interruptions);
@@ -109,10 +108,11 @@ async fn every_final_state_is_seen_though_the_server_is_killed_meanwhile() {
         let mut server = server;
         for n in 0..WRITES {
             if n % 100 == 50 {
-                let store = server.kill().await;
+                server.kill().await;
                 // Some writes while the server is down, as if through other nodes.
+                let store = server.store();
                 store.write("p", "meanwhile", 0, Some(n.to_string().into()));
-                server = Server::start_with(store, address).await;
+                server.listen().await;
             }
             let seen = server.store().count();
             server.store().write(

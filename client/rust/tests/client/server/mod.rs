@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use k2v_client::{Bucket, ClientBuilder, K2vClient, RetryPolicy};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
@@ -86,26 +86,28 @@ impl Drop for InFlight {
 /// A running server; it stops when dropped.
 pub(crate) struct Server {
     shared: Arc<Shared>,
-    pub(crate) address: SocketAddr,
-    scheme: &'static str,
+    /// Bound, but never listening. While the server is down, it keeps the system from giving the
+    /// port to the server of another test, which would then answer this test's calls.
+    reservation: TcpSocket,
+    tls: Option<TlsAcceptor>,
     tasks: JoinSet<()>,
 }
 
 impl Server {
     pub(crate) async fn start() -> Self {
-        Self::start_with(Arc::new(Store::default()), "127.0.0.1:0".parse().unwrap()).await
+        Self::start_with(Arc::default()).await
     }
 
-    pub(crate) async fn start_with(store: Arc<Store>, address: SocketAddr) -> Self {
-        Self::listen(store, address, None).await
+    pub(crate) async fn start_with(store: Arc<Store>) -> Self {
+        Self::new(store, None).await
     }
 
     /// Speaks `https`.
     pub(crate) async fn start_tls(tls: TlsAcceptor) -> Self {
-        Self::listen(Arc::default(), "127.0.0.1:0".parse().unwrap(), Some(tls)).await
+        Self::new(Arc::default(), Some(tls)).await
     }
 
-    async fn listen(store: Arc<Store>, address: SocketAddr, tls: Option<TlsAcceptor>) -> Self {
+    async fn new(store: Arc<Store>, tls: Option<TlsAcceptor>) -> Self {
         let shared = Arc::new(Shared {
             store,
             faults: Mutex::default(),
@@ -114,23 +116,30 @@ impl Server {
             connections: AtomicUsize::new(0),
             is_frozen: watch::Sender::new(false),
         });
-        let listener = TcpListener::bind(address).await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let mut tasks = JoinSet::new();
-        let scheme = if tls.is_some() { "https" } else { "http" };
-        tasks.spawn(accept(listener, tls, Arc::clone(&shared)));
-        Self {
+        let reservation = TcpSocket::new_v4().unwrap();
+        reservation.set_reuseaddr(true).unwrap();
+        reservation.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+
+        let mut server = Self {
             shared,
-            address,
-            scheme,
-            tasks,
-        }
+            reservation,
+            tls,
+            tasks: JoinSet::new(),
+        };
+        server.listen().await;
+        server
     }
 
-    /// Stops at once and closes all connections. The returned store can be served again.
-    pub(crate) async fn kill(mut self) -> Arc<Store> {
+    /// Stops at once and closes all connections. New ones are refused until [`Self::listen`].
+    pub(crate) async fn kill(&mut self) {
         self.tasks.shutdown().await;
-        Arc::clone(&self.shared.store)
+    }
+
+    /// Accepts connections, after [`Self::kill`] at the same address and with the same store.
+    pub(crate) async fn listen(&mut self) {
+        let listener = TcpListener::bind(self.address()).await.unwrap();
+        let accepting = accept(listener, self.tls.clone(), Arc::clone(&self.shared));
+        self.tasks.spawn(accepting);
     }
 
     /// The next requests meet these faults, in order.
@@ -164,8 +173,13 @@ impl Server {
         &self.shared.store
     }
 
+    fn address(&self) -> SocketAddr {
+        self.reservation.local_addr().unwrap()
+    }
+
     pub(crate) fn endpoint(&self) -> String {
-        format!("{}://{}", self.scheme, self.address)
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        format!("{scheme}://{}", self.address())
     }
 
     /// A client that retries without pauses.
