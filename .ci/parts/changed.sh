@@ -10,11 +10,12 @@ find_changed_files() {
 }
 
 # Prints the parts that test a file most directly. A file may match several lines.
+# The engine has no line: `changed_tests` has the simulator's quick seeds, and `seeds` would compile the engine a second time.
 parts_for() { # FILE
     case $1 in
         *.rs | *Cargo.toml | Cargo.lock) echo lints ;;&
         *Cargo.toml | Cargo.lock | deny.toml) echo licences one_build ;;&
-        actors/*) echo seeds ;;&
+        actors/engine/tests/nodes/*) echo seeds ;;&
         src/admin/* | src/backup/* | src/cli/* | src/garage/* | src/node/* | tests/cluster/*) echo cluster ;;&
         src/admin/console/* | tests/console/*) echo console ;;&
         src/gateway/http/sigv4/* | tests/clients/signers/* | docs/how-to/clients.md) echo signers ;;&
@@ -54,20 +55,18 @@ changed_tests() {
     [ ${#packages[@]} -eq 0 ] || cargo test --no-fail-fast "${packages[@]}"
 }
 
-# Runs what computes beside what waits, and names the parts of the gate that it leaves out.
+# Runs the quick tests beside the chosen parts, and names the parts of the gate that it leaves out.
 run_changed() {
-    local file part chosen computing=changed_tests waiting= left_out=
+    local file part chosen parts= left_out=
     find_changed_files
     chosen=$(for file in "${changed_files[@]}"; do parts_for "$file"; done | xargs)
     for part in $(printf '%s\n' ${gate[*]:1} $gate_idle licences | grep -vxF '|'); do
-        if [[ " $chosen " != *" $part "* ]]; then
-            left_out+=" $part"
-        elif [[ " $gate_idle " == *" $part "* ]]; then
-            computing+=" $part"
+        if [[ " $chosen " == *" $part "* ]]; then
+            parts+=" $part"
         else
-            waiting+=" $part"
+            left_out+=" $part"
         fi
     done
     skip "the other parts of the gate" "the change does not touch what they test most directly:$left_out"
-    run_tier "" "tools formatting mutations_apply" "$computing | $waiting"
+    run_tier "" "tools formatting mutations_apply" "changed_tests | $parts"
 }
