@@ -468,6 +468,33 @@ impl StampState {
     }
 }
 
+/// Whether the stamps must be checked before the subscriber is told of this `error` of a read.
+///
+/// Say that a device has received a note at `A:40`, the store went back to `A:30`, and the device's
+/// marker has expired. If it were told only of the expiry, it would delete what the store lacks,
+/// and so the last copy of the note.
+pub(super) fn may_hide_a_loss(error: &ReadError) -> bool {
+    matches!(error, ReadError::Poll(PollError::MarkerExpired))
+}
+
+/// Makes a stamp name the `last` change of `node`, if it names that node at all.
+///
+/// Say that a stamp was renewed at `A:40`, and the page is then read from a snapshot at `A:42`. If
+/// the stamp stayed at `A:40`, a rollback to `A:41` would lose an item of the page unnoticed.
+pub(super) fn with_progress(
+    mut stamp: HistoryStamp,
+    node: NodeId,
+    last: StoreChange,
+) -> HistoryStamp {
+    let tag = NodeTag::of(node);
+    for (named, change) in &mut stamp.read.changes {
+        if *named == tag {
+            *change = last;
+        }
+    }
+    stamp
+}
+
 fn answered(contacts: &Contacts) -> LastChanges {
     let last = |(node, contact): (&NodeId, &Contact)| Some((*node, contact.answered?));
     contacts.iter().filter_map(last).collect()

@@ -15,18 +15,17 @@ mod verdict;
 
 pub(crate) use self::core::Gaps;
 
-use self::core::{Contact, Contacts, StampCore};
+use self::core::{Contact, Contacts, StampCore, may_hide_a_loss, with_progress};
 use self::verdict::{Witness, Witnesses};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
 use troupe_base::ids::NodeId;
-use troupe_causality::{HistoryStamp, NodeTag};
+use troupe_causality::HistoryStamp;
 use troupe_control::layout::{Layout, ShardSet};
 use troupe_quorum::ReadError;
 use troupe_quorum::history::HeardMark;
 use troupe_quorum::message::HistoryQuery;
 use troupe_quorum::router::Router;
-use troupe_shard::PollError;
 
 /// Keeps the stamp of one subscriber up to date.
 pub struct StampKeeper {
@@ -112,32 +111,21 @@ impl StampKeeper {
         Ok(finished?)
     }
 
-    /// Passes on the outcome of a read, but checks the stamps if its marker has expired. A
-    /// subscriber that is told of an expiry deletes what the store lacks, and after a rollback that
-    /// could be the last copy.
+    /// Passes on the outcome of a read, but checks the stamps first if it [`may_hide_a_loss`].
     pub(crate) async fn loss_before_expiry<T>(
         &mut self,
         read: Result<T, ReadError>,
     ) -> Result<T, ReadError> {
-        if matches!(read, Err(ReadError::Poll(PollError::MarkerExpired))) {
+        if read.as_ref().is_err_and(may_hide_a_loss) {
             self.renew().await?;
         }
         read
     }
 
     /// Extends a stamp that was just renewed over a snapshot that this node has taken since.
-    pub(crate) fn with_own_progress(&self, mut stamp: HistoryStamp) -> HistoryStamp {
-        let own = NodeTag::of(self.router.node());
+    pub(crate) fn with_own_progress(&self, stamp: HistoryStamp) -> HistoryStamp {
         let last = self.router.shards().store().timelines().last_change();
-        for (_, change) in stamp
-            .read
-            .changes
-            .iter_mut()
-            .filter(|(node, _)| *node == own)
-        {
-            *change = last;
-        }
-        stamp
+        with_progress(stamp, self.router.node(), last)
     }
 
     /// What this node knows of each of `replicas` now.

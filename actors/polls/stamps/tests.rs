@@ -1,6 +1,6 @@
 //! Renewals on the core alone. Nodes are small letters, and `A40` is commit 40 of timeline A.
 
-use super::core::{Contact, Contacts, StampCore};
+use super::core::{Contact, Contacts, StampCore, may_hide_a_loss, with_progress};
 use super::verdict::{Witness, Witnesses};
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
@@ -302,4 +302,19 @@ fn a_slow_replica_is_awaited_only_if_something_seems_lost() {
         let witnesses = scene.ask(&named);
         assert_eq!(scene.core.are_enough(&scene.layout, &witnesses), is_enough);
     }
+}
+
+#[test]
+fn a_later_snapshot_advances_only_the_change_of_its_own_node() {
+    let stamp = Scene::of_three().renew().unwrap();
+    let advanced = with_progress(stamp.clone(), node('a'), change("A42"));
+    assert_eq!(advanced.read, frontier("a:A42 b:B17 c:C25", 2));
+    assert_eq!(with_progress(stamp.clone(), node('d'), change("D9")), stamp);
+}
+
+#[test]
+fn only_an_expired_marker_waits_for_a_check_of_the_stamps() {
+    assert!(may_hide_a_loss(&ReadError::Poll(PollError::MarkerExpired)));
+    assert!(!may_hide_a_loss(&ReadError::Poll(PollError::MarkerLost)));
+    assert!(!may_hide_a_loss(&ReadError::Unavailable));
 }

@@ -5,8 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::RESUBSCRIBE_PAUSE_MS;
+use troupe_causality::Item;
 use troupe_control::layout::ReplicaSet;
 
 /// Why a poller woke up.
@@ -180,4 +182,14 @@ pub fn is_proven(
     let holders: BTreeSet<NodeId> = others.chain([own]).collect();
     sets.iter()
         .all(|set| set.count(&holders) >= set.repair_quorum)
+}
+
+/// The [proven](is_proven) state of an item, unless one of its values may have ended by `now`.
+///
+/// A session that ends at 12:00 on a may have been extended at 11:59 on b and c. Only a quorum read
+/// can tell that it has really ended.
+pub(super) fn if_unexpired(mut item: Item<'_>, now: ClusterTime) -> Option<Item<'_>> {
+    item.check_unexpired(now).ok()?;
+    let has_expired = item.expire(now);
+    (!has_expired).then_some(item)
 }

@@ -6,7 +6,7 @@ mod tests;
 
 pub use self::core::WakeReason;
 
-use self::core::{RemoteState, WaitStep, WakeCore, is_proven, missing_subscriptions};
+use self::core::{RemoteState, WaitStep, WakeCore, if_unexpired, is_proven, missing_subscriptions};
 use crate::error::ReadError;
 use crate::local_replica;
 use crate::message::WireWatched;
@@ -101,17 +101,12 @@ impl QuorumSubscription {
                 let mut sets = layout.other_sets(key.partition.shard());
                 sets.push(layout.read_set(key.partition.shard()).clone());
                 let own = local_replica::item_state(router.shards(), key, bytes_max, |vote| {
-                    let mut item = vote.counted()?.0.ok()?;
+                    let item = vote.counted()?.0.ok()?;
                     if !is_proven(router.node(), item.state_hash(), &signalled, &sets) {
                         return None;
                     }
 
-                    // A session that ends at 12:00 here may have been extended at 11:59 on the other
-                    // two replicas. Only a quorum read can tell that it has really ended.
-                    let now = router.shards().time().now();
-                    item.check_unexpired(now).ok()?;
-                    let has_expired = item.expire(now);
-                    if has_expired { None } else { render(&item) }
+                    render(&if_unexpired(item, router.shards().time().now())?)
                 });
                 if let Ok(Some(rendered)) = own.await {
                     return rendered;

@@ -1,10 +1,12 @@
 use super::core::RemoteState::{Confirmed, Lost, Unconfirmed};
 use super::core::WaitStep::{Listen, LoseAt, Wake};
-use super::core::{WakeCore, WakeReason, is_proven, missing_subscriptions};
+use super::core::{WakeCore, WakeReason, if_unexpired, is_proven, missing_subscriptions};
 use std::time::Duration;
-use troupe_base::clock::monotonic_now;
-use troupe_base::ids::NodeId;
+use troupe_base::clock::{WallMs, monotonic_now};
+use troupe_base::cluster_time::{ClusterTime, TimeUnknown};
+use troupe_base::ids::{NodeId, WriterId};
 use troupe_base::limits::RESUBSCRIBE_PAUSE_MS;
+use troupe_causality::{Context, Dot, Expiry, Item, Value};
 use troupe_control::layout::{Consistency, ReplicaSet};
 
 #[test]
@@ -106,4 +108,29 @@ fn signals_prove_nothing_unless_this_node_held_the_result_of_the_last_read() {
     assert!(core.may_prove());
     core.has_read(false);
     assert!(!core.may_prove());
+}
+
+#[test]
+fn signals_prove_no_value_that_may_have_ended() {
+    let is_returned = |expiry, now| {
+        let dot = Dot {
+            writer: WriterId(1),
+            time: 1,
+        };
+        let value = Value::until(b"v"[..].into(), expiry);
+        let mut item = Item::empty();
+        item.write(dot, &Context::default(), value);
+        if_unexpired(item, now).is_some()
+    };
+    let at = |unix_ms| ClusterTime::from(WallMs(unix_ms));
+    let unknown = ClusterTime {
+        latest: Err(TimeUnknown),
+        ..at(1_000)
+    };
+
+    let expiry = Expiry::at_ms(5_000);
+    assert!(is_returned(expiry, at(4_999)));
+    assert!(!is_returned(expiry, at(5_000)));
+    assert!(!is_returned(expiry, unknown));
+    assert!(is_returned(None, unknown), "it never ends");
 }
