@@ -13,7 +13,7 @@ find_changed_files() {
 # The engine has no line: `changed_tests` has the simulator's quick seeds, and `seeds` would compile the engine a second time.
 parts_for() { # FILE
     case $1 in
-        *.rs | *Cargo.toml | Cargo.lock) echo lints ;;&
+        *.rs | *Cargo.toml | Cargo.lock) echo lints docs ;;&
         *Cargo.toml | Cargo.lock | deny.toml) echo licences one_build ;;&
         actors/engine/tests/nodes/*) echo seeds ;;&
         src/admin/* | src/backup/* | src/cli/* | src/garage/* | src/node/* | tests/cluster/*) echo cluster ;;&
@@ -30,15 +30,20 @@ parts_for() { # FILE
     esac
 }
 
-# Prints the package of the workspace that a file belongs to, if any.
-package_of() { # FILE
+# Prints the package of the workspace that a file belongs to, if any. The top manifest and the lock file belong to all.
+packages_of() { # FILE
     local folder
+    if [[ $1 == Cargo.@(toml|lock) ]]; then
+        cargo tree --locked --workspace --depth 0 --prefix none | awk 'NF { print $1 }'
+        return
+    fi
+
     folder=$(dirname "$1")
     until [ -e "$folder/Cargo.toml" ]; do
         folder=$(dirname "$folder")
     done
     # These have workspaces of their own, and the top package has only some of the files below it.
-    [[ $folder != @(fuzz|tests/clients/*) && ($folder != . || $1 == @(*.rs|Cargo.*|src/*|tests/golden/*)) ]] || return 0
+    [[ $folder != @(fuzz|tests/clients/*) && ($folder != . || $1 == @(*.rs|src/*|tests/golden/*)) ]] || return 0
     sed -n '/^\[package\]/,/^name/s/^name = "\(.*\)"/\1/p' "$folder/Cargo.toml"
 }
 
@@ -48,7 +53,7 @@ changed_tests() {
     find_changed_files
     cargo test --workspace --test tidy
     mapfile -t packages < <(
-        for file in "${changed_files[@]}"; do package_of "$file"; done | sort -u | while read -r package; do
+        for file in "${changed_files[@]}"; do packages_of "$file"; done | sort -u | while read -r package; do
             cargo tree --locked --workspace --invert "$package" --prefix none
         done | sed -n 's/^\([^ ]*\) v[^ ]* (\/.*/--package=\1/p' | sort -u
     )
