@@ -237,7 +237,8 @@ async fn a_server_that_stays_silent_is_a_timeout() {
 async fn a_closed_port_is_a_connect_error_and_nothing_was_applied() {
     let mut server = Server::start().await;
     server.kill().await;
-    let (bucket, endpoint) = (server.bucket(), server.endpoint());
+    let bucket = server.bucket();
+    let endpoint = server.endpoint();
     let error = bucket.insert_item("p", "s", "v", None).await.unwrap_err();
     assert!(
         matches!(&error, Error::Connect { endpoint: named, .. } if *named == endpoint),
