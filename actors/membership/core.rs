@@ -4,8 +4,8 @@ use foca::{
     Config, Foca, Header, Identity, NoCustomBroadcast, Notification, PeriodicParams, PostcardCodec,
     Runtime, State, Timer,
 };
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::sync::Arc;
@@ -105,7 +105,7 @@ pub enum Dropped {
     TooManyMembers,
 }
 
-type Protocol = Foca<MemberId, PostcardCodec, SeededRng, NoCustomBroadcast>;
+type Protocol = Foca<MemberId, PostcardCodec, StdRng, NoCustomBroadcast>;
 
 /// One node's view of which nodes are up.
 pub struct MembershipCore {
@@ -143,7 +143,7 @@ impl MembershipCore {
     /// Creates a node that knows no members yet. The same seed gives the same choices.
     pub fn new(own: MemberId, about: About, seed: u64) -> MembershipCore {
         MembershipCore {
-            foca: Foca::new(own, config(), SeededRng::new(seed), PostcardCodec),
+            foca: Foca::new(own, config(), StdRng::seed_from_u64(seed), PostcardCodec),
             about,
             timers: Timers::default(),
             linked: BTreeSet::new(),
@@ -675,7 +675,7 @@ pub(super) fn config() -> Config {
         num_indirect_probes: at_least_one(3),
         max_transmissions: NonZeroU8::new(TRANSMISSIONS).unwrap_or(NonZeroU8::MIN),
         suspect_to_down_after: SUSPICION,
-        remove_down_after: DOWN_REMEMBERED,
+        remove_down_after: Some(DOWN_REMEMBERED),
         max_packet_size: at_least_one(MEMBERSHIP_PACKET_BYTES_MAX),
         notify_down_members: true,
         periodic_announce: Some(every(Duration::from_secs(30), 1)),
@@ -686,30 +686,6 @@ pub(super) fn config() -> Config {
 
 fn at_least_one(number: usize) -> NonZeroUsize {
     NonZeroUsize::new(number).unwrap_or(NonZeroUsize::MIN)
-}
-
-/// A seeded generator that implements the trait of the `rand` version that `foca` uses.
-#[derive(Debug)]
-pub(super) struct SeededRng(StdRng);
-
-impl SeededRng {
-    pub(super) fn new(seed: u64) -> SeededRng {
-        SeededRng(StdRng::seed_from_u64(seed))
-    }
-}
-
-impl rand_core::RngCore for SeededRng {
-    fn next_u32(&mut self) -> u32 {
-        self.0.next_u32()
-    }
-
-    fn next_u64(&mut self) -> u64 {
-        self.0.next_u64()
-    }
-
-    fn fill_bytes(&mut self, bytes: &mut [u8]) {
-        self.0.fill_bytes(bytes);
-    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
-use crate::core::{self, SeededRng};
+use crate::core;
 use foca::{AccumulatingRuntime, Foca, Member, PostcardCodec, State};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use std::time::Duration;
 use troupe_test_kit::gossip::{AdvertisedAddr, Event, MemberState, World, node_id};
 
@@ -160,7 +162,7 @@ fn rumour(world: &World, by: usize, suspect: usize) -> Vec<u8> {
     let mut foca = Foca::new(
         identity(by),
         core::config(),
-        SeededRng::new(1),
+        StdRng::seed_from_u64(1),
         PostcardCodec,
     );
     let mut runtime = AccumulatingRuntime::new();
