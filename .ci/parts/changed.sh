@@ -22,6 +22,12 @@ parts_for() { # FILE
         src/gateway/http/* | docs/k2v-openapi.json | tests/clients/openapi/*) echo openapi ;;&
         client/rust/* | client/cli/* | client/copy/* | tests/rust_client/* | tests/vectors/*) echo rust_client ;;&
         client/python/* | client/javascript/* | examples/notes/* | tests/clients/python_js/* | tests/clients/groups/* | tests/vectors/*) echo clients ;;&
+        # What several suites share. `changed_tests` has the quick tests among its users.
+        tests/support/harness/* | tests/support/intruder/*) echo cluster rust_client slow_tests ;;&
+        tests/support/kit/* | tests/support/engines/*) echo seeds slow_tests ;;&
+        tests/support/features/*) echo one_build ;;&
+        tests/clients/python_js/proxy.py) echo rust_client ;;&
+        tests/clients/python_js/scripted/*) echo slow_tests ;;&
         deploy/* | tests/deploy/*) echo deployment metrics ;;&
         src/gateway/metrics/*) echo metrics ;;&
         src/gateway/edge/* | docs/how-to/proxy.md) echo proxies ;;&
