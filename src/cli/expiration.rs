@@ -75,7 +75,7 @@ pub(super) fn time_from_now(time: &str) -> Result<Timestamp, String> {
         return Err(expected());
     }
     let end = now
-        .to_zoned(TimeZone::UTC)
+        .to_zoned_datetime(TimeZone::UTC)
         .checked_add(span)
         .map_err(|_| "that is too far away".to_owned())?;
     Ok(end.timestamp())

@@ -335,9 +335,9 @@ fn of_kind(dir: &Path, kind: &str) -> Vec<(SystemTime, PathBuf)> {
         let name = name.to_str()?.strip_suffix(kind)?;
         let taken = DateTime::strptime(NAME_FORMAT, name)
             .ok()?
-            .to_zoned(TimeZone::UTC)
+            .to_zoned_datetime(TimeZone::UTC)
             .ok()?;
-        Some(SystemTime::from(taken.timestamp()))
+        SystemTime::try_from(taken.timestamp()).ok()
     };
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut found: Vec<_> = entries

@@ -89,7 +89,7 @@ impl Fields {
                 .filter(|span| span.is_positive())?;
             let now = Timestamp::from_millisecond(i64::try_from(cluster_now().0).ok()?).ok()?;
             Some(
-                now.to_zoned(TimeZone::UTC)
+                now.to_zoned_datetime(TimeZone::UTC)
                     .checked_add(span)
                     .ok()?
                     .timestamp(),

@@ -252,7 +252,7 @@ async fn reach(
 fn http_date(text: &str) -> Option<SystemTime> {
     jiff::fmt::rfc2822::parse(text)
         .ok()
-        .map(|date| date.timestamp().into())
+        .and_then(|date| date.timestamp().try_into().ok())
 }
 
 fn check_clock(here: SystemTime, there: SystemTime) -> Finding {
