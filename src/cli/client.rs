@@ -89,6 +89,7 @@ impl Client {
     /// `builder` holds the token and the certificate authorities.
     pub(super) fn at_port(url: Url, builder: ClientBuilder) -> Result<Client, reqwest::Error> {
         // It fails only if a provider is installed already.
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Secrets travel both ways, so only the named host is asked.
         let builder = builder.no_proxy().redirect(Policy::none());

@@ -27,6 +27,7 @@ impl Endpoint {
         ))?;
 
         // It fails only if a provider is installed already.
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Secrets travel both ways, so only the named host is asked.
         let builder = Client::builder().no_proxy().redirect(Policy::none());

@@ -4,7 +4,7 @@
 use crate::remote::Workstation;
 use k2v_client::K2vClient;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{default_provider, kx_group};
+use rustls::crypto::ring::kx_group;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -238,9 +238,10 @@ fn replayed_hellos_get_nothing_dearer_than_p256_and_leave_tenants_served() {
     let secure = Secure::start(&signed, "");
     let [x25519, p256, p384] =
         [kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1].map(|group| {
+            #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
             let provider = Arc::new(CryptoProvider {
                 kx_groups: vec![group],
-                ..default_provider()
+                ..rustls::crypto::ring::default_provider()
             });
             let config = ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()

@@ -1,6 +1,6 @@
 //! Handshakes of unknown peers on the RPC port are cheap and rate-limited, and lock no node out.
 
-use rustls::crypto::ring::{default_provider, kx_group};
+use rustls::crypto::ring::kx_group;
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::{AlertDescription, ClientConfig, ClientConnection, Error, RootCertStore};
 use std::io::{Read, Write};
@@ -44,9 +44,10 @@ fn handshakes_of_strangers_are_cheap_and_rationed_and_keep_no_node_out() {
 
 /// The error of a handshake that offers only this group.
 fn refusal_of(addr: SocketAddr, group: &'static dyn SupportedKxGroup) -> Error {
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let provider = Arc::new(CryptoProvider {
         kx_groups: vec![group],
-        ..default_provider()
+        ..rustls::crypto::ring::default_provider()
     });
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -6,7 +6,7 @@ use super::TcpError;
 use crate::hello::ConnectionSide;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::ring::{cipher_suite, default_provider, kx_group, sign};
+use rustls::crypto::ring::{cipher_suite, kx_group, sign};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{
     CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
@@ -51,7 +51,8 @@ pub(super) struct Tls {
 impl Tls {
     /// For the node with the public key `node`, whose secret key is `key`.
     pub(super) fn new(node: NodeId, key: &[u8; 32]) -> Result<Tls, TcpError> {
-        let mut provider = default_provider();
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
+        let mut provider = rustls::crypto::ring::default_provider();
         // The shorter AES key is the faster one, and no weaker than the other keys here.
         provider.cipher_suites = vec![
             cipher_suite::TLS13_AES_128_GCM_SHA256,

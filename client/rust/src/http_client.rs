@@ -181,6 +181,7 @@ impl Connecting {
         tcp.set_connect_timeout(Some(self.connect_timeout));
         tcp.set_keepalive(Some(limits::TCP_KEEPALIVE));
 
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -70,6 +70,7 @@ impl RepositoryLocation {
             RepositoryLocation::Folder(path) => Ok(Storage::folder(path.clone())),
             RepositoryLocation::S3 { bucket, prefix } => {
                 // It fails only if it was done before.
+                #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
                 let _ = rustls::crypto::ring::default_provider().install_default();
 
                 let builder = AmazonS3Builder::from_env();

@@ -10,7 +10,7 @@ use der::{Decode, Reader, SliceReader, Tag};
 use jiff::Timestamp;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{default_provider, kx_group};
+use rustls::crypto::ring::kx_group;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
 use std::path::{Path, PathBuf};
@@ -140,9 +140,10 @@ fn server_config(
     };
     // The client chooses the group, and P-384 costs more than ten times as much as these.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let builder = ServerConfig::builder_with_provider(Arc::new(CryptoProvider {
         kx_groups,
-        ..default_provider()
+        ..rustls::crypto::ring::default_provider()
     }));
     let builder = builder
         .with_safe_default_protocol_versions()

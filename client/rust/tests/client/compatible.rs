@@ -201,6 +201,7 @@ where
 #[tokio::test]
 async fn clients_of_different_connectors_are_of_one_type() {
     check_connector(HttpConnector::new()).await;
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let tls = rustls::ClientConfig::builder_with_provider(Arc::new(
         rustls::crypto::ring::default_provider(),
     ))

@@ -23,6 +23,7 @@ async fn start_as(name: &str, is_ca: IsCa, protocols: &[&[u8]]) -> (Server, Stri
     let cert = params.self_signed(&signing_key).unwrap();
 
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
