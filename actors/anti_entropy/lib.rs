@@ -9,14 +9,20 @@
 //!               └ copy
 //! ```
 //!
-//! Digests cover live dots and not contexts, so replicas with different clocks can be equal. At the
-//! start of a round, each side reports up to which time it has committed its own dots. Once the
-//! round's merges are durable, each side has every dot of the other's writer id up to that time,
-//! and raises its clock to it.
+//! A *digest* is a hash of the versions (*dots*) of the values in some range of items. If two
+//! replicas' digests of a shard differ, a *round* narrows the difference down: to some of the
+//! shard's 256 segments, then to shorter spans of keys, and then to single items, which both sides
+//! merge. A segment that one side lacks almost wholly is copied instead.
+//!
+//! A round also advances the *shard clock*, which says up to which number a replica has all dots of
+//! each writer. Say that replica A reports at the start of a round that it has committed its own
+//! dots up to 70. Once the round's merges are durable, replica B has all of those, and raises its
+//! clock's entry for A to 70. Digests leave the clocks out, so two replicas with the same values
+//! are equal whatever their clocks say.
 //!
 //! | module | part |
 //! |---|---|
-//! | `actor` | the actix actor, and what the rest of the node holds of it |
+//! | `actor` | the actix actor, and the handle through which the rest of the node reaches it |
 //! | `core`, `schedule` | schedules and compares digests, and starts a round for each lasting difference |
 //! | `round` | repairs one shard with one peer |
 //! | `catch_up` | tracks the comparisons that a replica needs after a layout change or data loss |

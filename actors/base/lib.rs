@@ -8,9 +8,9 @@
 //! | [`mod@format`] | the version of all stored and sent formats |
 //! | [`clock`] | this machine's clocks |
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
-//! | [`process`] | the clocks that any code of a process may read without a handle |
+//! | [`process`] | the same clocks as global functions, for code that is not given its own |
 //! | [`knob`] | limits that the simulator lowers |
-//! | [`request_context`] | the request that a task works for: its id, its account and its waits |
+//! | [`request_context`] | the request that a task works for: its id, its account, and where it has waited for how long |
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
 //! | [`probation`] | how long a disk or a link that has failed is distrusted |
 //! | [`machine`] | the memory that the process may use |

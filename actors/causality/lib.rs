@@ -1,5 +1,9 @@
-//! Causality tracking: dots, siblings, contexts, and the sealed tokens that carry contexts to
-//! clients and back.
+//! Causality tracking: which values a write replaces, and which it must keep.
+//!
+//! Each value has a unique version, its *dot*. A *context* is a set of dots that somebody has seen.
+//! A read returns its context as a token, which is *sealed*: it carries a MAC, so a client cannot
+//! forge one. A write that brings the token back replaces the values whose dots are in that
+//! context. Any other value was written concurrently, and stays as a *sibling*.
 //!
 //! The method is the dotted version vector set of Preguiça, Baquero, Almeida, Fonte and Gonçalves
 //! ("Dotted Version Vectors: Logical Clocks for Optimistic Replication", 2010; Almeida et al.,
@@ -9,9 +13,10 @@
 //!
 //! * merging is commutative, associative and idempotent;
 //! * a write discards exactly the values that its context covers, and no concurrent one;
-//! * a read's token covers the values that the read returned, and nothing unknown to the reader;
-//! * stripping a state by a clock and filling it again changes nothing that a reader or a merge
-//!   sees.
+//! * a read's token covers the values that the read returned, and no value that it missed;
+//! * to save space, a replica leaves out of a stored context what its shard clock already covers
+//!   (*stripping*), and adds that again when it reads (*filling*); neither a reader nor a merge can
+//!   tell.
 
 mod context;
 mod encoding;

@@ -1,8 +1,11 @@
 //! The control plane: buckets, access keys, permissions and the layout. Every node with a role
 //! holds a full copy.
 //!
-//! Operators' changes are ordered by Paxos ([`decree`]). The state is a CRDT, so gossip can spread
-//! it in any order. Each entity is persisted as one row.
+//! The nodes that store data, the *voters*, agree on each change of an operator by a majority, with
+//! Paxos. So two operators cannot both create the same name. An agreed change is a [`decree`]. Its
+//! result is one row for each bucket or key that it changed. Nodes pass these rows on to each other
+//! (*gossip*), and may receive them in any order, because merging rows always gives the same state
+//! (they form a CRDT).
 //!
 //! ```text
 //! command ──▶ ControlCore ── Persist(rows) ──▶ committer

@@ -5,9 +5,12 @@
 //! leave:  replication (drained) ─▶ membership ─▶ data loss detection
 //! ```
 //!
+//! Before a node stops, it *leaves*: it finishes the requests that are under way, and tells its
+//! peers, so that they do not take it for failed.
+//!
 //! The caller provides what lies underneath: stores, a transport, a clock and threads. The server
-//! passes files and sockets, and tests pass memory. No safety rule can be switched off, and all of
-//! them hold before a peer is served.
+//! passes files and sockets, and tests pass memory. The checks for lost data and for quotas cannot
+//! be left out, and are in place before the first request of a peer is served.
 
 mod future_dates;
 pub mod last_time;

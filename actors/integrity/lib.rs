@@ -2,17 +2,20 @@
 //!
 //! | fault | module | when | consequence |
 //! |---|---|---|---|
-//! | a damaged snapshot | [`checksums`] | before the store is opened | The node refuses to start. |
-//! | a copy that may be a restore | [`store_identity`], [`lost_revocations`] | at the start | Users are signed out, unless peers confirm it. |
-//! | a rollback that no peer remembers | [`lost_revocations`] | when a subscriber proves it | Users are signed out. |
-//! | a disk that was rolled back or emptied | [`data_loss`] | when peers answer | The shards recover, with the [`adoption`] of their peers' histories, before they vote. |
+//! | a damaged file of `troupe meta snapshot`, put in the store's place | [`checksums`] | before the store is opened | The node refuses to start. |
+//! | a store that was copied, and so may be an old one | [`store_identity`], [`lost_revocations`] | at the start | Users are signed out, unless peers confirm that it is up to date. |
+//! | a rollback that no peer remembers | [`lost_revocations`] | when a client's cursor names a commit that the store lacks | Users are signed out. |
+//! | a disk that was rolled back or emptied | [`data_loss`] | when peers answer | The shards fetch their items again before they count in quorums. The node also copies its peers' records of past commits ([`adoption`]). |
 //! | a missing row | [`row_check`] | after the start | The shard is compared with its other replicas. |
 //! | a damaged row that a reader met | [`repair`] | every second | The other replicas' state replaces it. |
-//! | any damaged row, or wrong counters | [`repair`], by an [`audit`] of each partition | on an operator's order | Rows are replaced, and counters corrected. |
+//! | any damaged row, or a partition's wrong count of items or bytes | [`repair`], by an [`audit`] of each partition | on an operator's order | Rows are replaced, and counters corrected. |
+//!
+//! Users are signed out because an old store may lack the revocation of their credentials.
 //!
 //! Two parts lie in lower crates, because those cannot work without them. The store verifies its
-//! own files and rows ([`troupe_store::integrity`]). Membership carries the protocol in which peers
-//! remember each other's commits ([`troupe_membership::incarnation`]).
+//! own files and rows ([`troupe_store::integrity`]). The crate for membership has the protocol by
+//! which peers remember how many commits each other's store has made
+//! ([`troupe_membership::incarnation`]).
 
 pub mod adoption;
 pub mod audit;

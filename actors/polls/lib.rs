@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`feed`] | turns the changes of a bucket or of some partitions into the events of a watch |
 //! | [`bucket_watch`] | names the items that change in a whole bucket |
-//! | [`range_poll`] | reads what changed in a range since a seen marker |
+//! | [`range_poll`] | reads what changed in a range since the client's last answer, which its *seen marker* names |
 //! | [`stamps`] | finds out whether the store has lost what a subscriber has seen |
 //! | [`poll`] | the loop of every poll: subscribe, read, wait |
 

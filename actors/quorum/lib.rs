@@ -5,10 +5,10 @@
 //! | [`write`](mod@write) | chooses the coordinator of a write |
 //! | [`index`] | lists a bucket's partitions with exact counters |
 //! | [`item_read`], [`range_read`] | read one item, or a range page by page |
-//! | [`subscription`] | waits for commits at a read quorum |
+//! | [`subscription`] | asks as many replicas as a read does to report their next change |
 //! | [`repair`] | sends a merged state to a stale replica |
 //! | [`local_replica`] | reads this node's replica, also for other nodes |
-//! | [`history`] | says which changes of which stores this node vouches for |
+//! | [`history`] | records which commits, its own and other nodes', this node's data contains |
 //! | [`router`] | chooses and reaches replicas |
 //! | [`message`] | all requests to replicas, also those of transactions and polls |
 //! | [`page`] | limits, filters and merges pages |

@@ -2,7 +2,8 @@
 //! `troupe-polls`.
 //!
 //! [`Replicas`] serves the requests of this node, and [`ReplicaService`] those of other nodes.
-//! [`quota`] reserves room for writes, by the counts of `totals`.
+//! `totals` counts what each bucket stores, and [`quota`] lets a write pass only if it finds room
+//! for it.
 
 mod origins;
 mod peer_reads;

@@ -9,6 +9,10 @@
 //!  other replicas ◀─ SendMerge ◀────┘  └─ PeerAnswered ◀── other replicas
 //! ```
 //!
+//! A write is first *staged*: its item's new state is computed. Staged states are then submitted,
+//! which sends them to the disk and to the other replicas. Capitalised names are the messages
+//! between the parts.
+//!
 //! * [`ShardCore`] decides: the next state of an item, its dot, and when requests are answered and
 //!   pollers woken.
 //! * `ShardActor` reads the items that the core asks for, and carries out the core's effects. It is

@@ -1,11 +1,12 @@
-//! Local storage: durable commits, snapshots, and the keyspaces they share.
+//! Local storage: one sorted map of rows on this node's disk. Each kind of row has its own range of
+//! keys, a *keyspace*.
 //!
 //! Writers go through a [`committer`], which commits everything queued as one group. Readers take a
 //! [`Snapshot`] and never wait for a writer.
 //!
 //! There is one implementation, [`journalled`]: a [`journal`] and memtables in front of a [`tree`].
-//! A node uses a file and [`lmdb`] for them; tests and the simulator substitute their own, from
-//! `tests/support/kit`.
+//! In a node, the journal is a file and the tree is [`lmdb`]. Tests and the simulator substitute
+//! their own for both, from `tests/support/kit`.
 
 pub mod committer;
 mod deleted_runs;

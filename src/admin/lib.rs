@@ -1,7 +1,7 @@
 //! The admin API: the part of Garage's admin API v2 that applies to a K2V store.
 //!
-//! The same code serves it on a Unix socket in `metadata_dir`, for this program's commands, and
-//! optionally on a port, for callers with a token.
+//! The same code serves it in two places. This program's commands use a Unix socket in the node's
+//! folder, `metadata_dir`. Other callers use a port, if one is configured, and need an admin token.
 //!
 //! ```text
 //! request ─▶ endpoint (by path) ─▶ access (by token) ─▶ method ─▶ handler ─▶ Control ─▶ JSON

@@ -10,17 +10,17 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `cluster` | the requests by which a backup reads and writes a cluster, and the node's side of them |
-//! | `repository` | objects, their names and formats, encryption and authentication, and the leases that keep a prune from a running backup |
+//! | `repository` | objects, their names and formats, encryption and authentication, and the leases that stop a prune from deleting what a running backup needs |
 //! | `capture` | scans buckets, follows their changes, and writes manifests |
 //! | `continuous` | lets one node at a time capture without an end |
-//! | `monitor` | notices that no running node is configured for that any more |
-//! | `history` | notices the backups of a copy of the cluster |
+//! | `monitor` | warns if the continuous backup has ended because no running node is configured for it |
+//! | `history` | notices that a clone of the cluster writes to the same repository |
 //! | `restore` | merges a backup's objects into one sorted stream, and writes it to a cluster |
 //! | `verify`, `prune` | work on the repository alone |
 //!
 //! The commands run this code in their own process, and send the requests to a node's admin API. So
-//! a node needs neither their repository nor the private key. A continuous backup runs the same
-//! code within a node.
+//! for these, a node needs no access to the repository, and it never needs the private key that
+//! decrypts backups. Only a continuous backup runs within a node, with the same code.
 
 mod capture;
 mod catalog;

@@ -5,7 +5,7 @@
 //! would go unnoticed.
 //!
 //! ```text
-//! file ──▶ settings (what was written, and where) ──▶ keys (kind and place of each) ──▶ Config
+//! file ──▶ settings (each value and its origin) ──▶ keys (each key's type and section) ──▶ Config
 //! environment ──▲
 //! ```
 

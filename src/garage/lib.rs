@@ -8,14 +8,18 @@
 //!   3. sends the GarageState           ──────────▶      plan(state, snapshot) ─▶ Command::Import
 //! ```
 //!
-//! * Only Garage's explicit answer revokes. A failed call or a gap in a list changes nothing.
-//! * The server at Garage's address is not trusted with what was created in Troupe, whichever ids
-//!   and names it lists.
+//! A node that imports continuously is a *follower* of Garage, and several nodes may be. The
+//! *baseline* is what earlier imports have left, and its *revision* counts them.
+//!
+//! * A key or grant is revoked only if Garage says that it is gone. A failed call or a gap in a
+//!   list changes nothing.
+//! * An import cannot change a key or bucket that was created in Troupe, whichever ids and names
+//!   the server at Garage's address lists.
 //! * Nothing is deleted. A revoked key expires, and a bucket keeps its items.
 //! * A bucket has the id that it has in Garage, so a new bucket under an old name is another
 //!   bucket.
 //! * Each import raises the revision, and a state that was read at an older revision is refused. A
-//!   slow follower thus cannot undo the work of a faster one, and followers need no leader.
+//!   slow follower thus cannot undo the work of a faster one, so followers need not take turns.
 
 mod admin_api;
 mod cors;

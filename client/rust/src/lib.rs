@@ -1,8 +1,8 @@
 //! A client for K2V servers: Troupe, Garage and any other implementation of the protocol.
 //!
-//! A [`Partition`] has the calls that most applications need. Each of these writes is one request,
-//! is applied exactly once, and needs Troupe. [`Lock`], [`Queue`] and [`RateLimit`] are built on
-//! them.
+//! A [`Partition`] has the calls that most applications need. Its writes, such as `set` and `incr`,
+//! are one request each, and are applied exactly once. They need Troupe as the server. [`Lock`],
+//! [`Queue`] and [`RateLimit`] are built on them.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), k2v_client::Error> {
@@ -20,8 +20,9 @@
 //!
 //! # The calls of K2V
 //!
-//! [`Bucket`] has the nine calls of the protocol, which work with every server. The two of Garage's
-//! guide can also name their bucket:
+//! [`Bucket`] has the nine calls of the protocol, which work with every server. Two of them,
+//! `insert_item` and `read_item`, also exist on the client itself, where they take the bucket's
+//! name, as in Garage's guide to K2V:
 //!
 //! ```no_run
 //! use k2v_client::K2vClient;
@@ -98,12 +99,13 @@
 //! They are repeated until their [deadline](RetryPolicy::deadline).
 //!
 //! Reads are retried, after pauses with jitter, when the server returns 503 or the connection
-//! fails. So are writes with a token: at worst a retry stores the same value twice, readers see it
-//! once, and the next write replaces both. Other writes are retried only if they certainly had no
-//! effect. [`RetryPolicy`] and [`RepeatWrites`] change this.
+//! fails. So are writes with a token: at worst a retry stores the same value twice. That does no
+//! harm, because a read returns equal siblings as one value, and the next write replaces both.
+//! Other writes are retried only if they certainly had no effect. [`RetryPolicy`] and
+//! [`RepeatWrites`] change this.
 //!
-//! Beyond the rate that its credentials allow, every call waits as the server asks, within its
-//! deadline, and otherwise fails with [`Error::SlowDown`]. [`Error::request_id`] and
+//! A call that exceeds the rate of its credentials waits as long as the server asks. If that would
+//! take it past its deadline, it fails with [`Error::SlowDown`]. [`Error::request_id`] and
 //! [`ClientBuilder::traceparent`] find a call in the servers' logs.
 //!
 //! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the nearest
