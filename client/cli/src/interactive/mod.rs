@@ -92,7 +92,8 @@ fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
         .map_or_else(|| text.parse(), Timestamp::try_from);
     let time = time
         .map_err(|_| "give Unix seconds, or a date with its zone, such as 2100-01-31T12:00:00Z")?;
-    SystemTime::try_from(time).ok()
+    SystemTime::try_from(time)
+        .ok()
         .filter(|time| *time > SystemTime::now())
         .ok_or("this time has passed: --ttl takes a duration, and `rm` deletes")
 }
