@@ -5,8 +5,8 @@
 //! although the device writes one page. Dropping the cache is no remedy: an append fills only a
 //! part of a page, so it would have to read that page first.
 
-use super::header::{HEADER_BYTES, JournalHeader};
-use super::{JournalFile, SECTOR_BYTES};
+use super::header::JournalHeader;
+use super::{JournalFile, SECTOR_BYTES, write_zeros};
 use rustix::fs::{Advice, fadvise, statvfs};
 use std::fs::File;
 use std::io;
@@ -21,8 +21,6 @@ const PARTS: u64 = 8;
 
 /// The smallest journal, enough for a few records.
 const CAPACITY_BYTES_MIN: u64 = 1 << 16;
-
-const PAGE_BYTES: usize = 4096;
 
 #[derive(Debug)]
 pub struct DiskFile(File);
@@ -53,20 +51,14 @@ impl DiskFile {
             .create(true)
             .truncate(true)
             .open(dir.join(NAME))?;
+        let file = DiskFile(file);
         // Zeros are written because blocks that are only preallocated need a metadata update on
         // their first write, which slows down each sync.
-        let zeros = [0; PAGE_BYTES];
-        let mut offset = HEADER_BYTES;
-        let end = HEADER_BYTES + header.capacity;
-        while offset < end {
-            let bytes = (end - offset).min(zeros.len() as u64);
-            file.write_all_at(&zeros[..bytes as usize], offset)?;
-            offset += bytes;
-        }
-        file.write_all_at(&header.encode(), 0)?;
-        file.sync_all()?;
+        write_zeros(&file, header.capacity)?;
+        file.write_at(&header.encode(), 0)?;
+        file.0.sync_all()?;
         File::open(dir)?.sync_all()?;
-        Ok(DiskFile(file))
+        Ok(file)
     }
 }
 

@@ -4,7 +4,7 @@ use super::correction;
 use super::header::{HEADER_BYTES, JournalHeader};
 use super::record::{RecordBuilder, padded_bytes};
 use super::recovery::{self, IntactRecord, JournalGap};
-use super::{JournalFile, Lsn};
+use super::{JournalFile, Lsn, write_zeros};
 use crate::error::DAMAGE_ADVICE;
 use crate::{CommitError, StoreError};
 use std::io;
@@ -196,6 +196,19 @@ impl<F: JournalFile> Journal<F> {
             "only appended records are released"
         );
         self.ring.release(head);
+    }
+
+    /// Overwrites all records with zeros, durably. A crash in between does no harm, because
+    /// recovery needs no released record.
+    ///
+    /// # Errors
+    /// The I/O error. If a record is not released, nothing is written.
+    pub(crate) fn erase(&mut self) -> io::Result<()> {
+        if self.used_bytes() > 0 {
+            return Err(io::Error::other("it has records that the tree may lack"));
+        }
+        write_zeros(&*self.file, self.capacity())?;
+        self.file.sync()
     }
 
     /// Bytes of records that the tree may lack.

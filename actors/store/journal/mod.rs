@@ -15,7 +15,8 @@
 //!
 //! A record holds the final state of one group's rows (`record.rs`), so replay is idempotent. A
 //! record starts at a sector boundary and never wraps around the end of the file. Its space is
-//! reused once the tree holds its rows. Nothing is erased, so each record identifies itself:
+//! reused once the tree holds its rows. Only a compaction erases it, so each record identifies
+//! itself:
 //!
 //! * *environment*: a random number, so that neither another journal's record nor a client's value
 //!   is mistaken for a record;
@@ -38,6 +39,20 @@ use std::io;
 
 /// The unit that a disk writes atomically. Records start at multiples of it.
 pub const SECTOR_BYTES: usize = 512;
+
+/// Overwrites the space for `capacity` bytes of records with zeros, without a sync. It writes single
+/// pages, for the reason that [`disk`] gives.
+fn write_zeros(file: &impl JournalFile, capacity: u64) -> io::Result<()> {
+    const PAGE_BYTES: usize = 4096;
+
+    let zeros = [0; PAGE_BYTES];
+    let end = HEADER_BYTES + capacity;
+    for offset in (HEADER_BYTES..end).step_by(PAGE_BYTES) {
+        let bytes = (end - offset).min(PAGE_BYTES as u64);
+        file.write_at(&zeros[..bytes as usize], offset)?;
+    }
+    Ok(())
+}
 
 /// A log sequence number. It identifies a record by its opening and sequence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]

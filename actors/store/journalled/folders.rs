@@ -141,7 +141,8 @@ impl NodeStore {
     }
 
     /// Checkpoints and marks the store as closed cleanly, so that the next opening resumes the
-    /// epoch. All writers must have stopped.
+    /// epoch. All writers must have stopped. A finished compaction takes effect now, and erases the
+    /// journal.
     ///
     /// # Errors
     /// The store is not marked, and the next opening begins a new epoch. No data is lost.
@@ -149,6 +150,14 @@ impl NodeStore {
         if let Err(error) = self.checkpoint() {
             log::warn!("the last checkpoint failed, so its rows stay in the journal: {error}");
             return Ok(());
+        }
+
+        // The journal's old records hold deleted values too. They go first, so that none is left
+        // once the compacted file is in place. A full disk needs that file even if this fails.
+        if self.tree().is_compacted()
+            && let Err(error) = self.erase_journal()
+        {
+            log::warn!("the journal could not be erased, and may hold deleted values: {error}");
         }
         self.tree().close_clean()
     }

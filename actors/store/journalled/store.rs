@@ -586,6 +586,12 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.step(&mut running, rows_max)
     }
 
+    /// See [`Journal::erase`]. It must follow a [checkpoint](Self::checkpoint), and no commit may
+    /// follow it.
+    pub(super) fn erase_journal(&self) -> io::Result<()> {
+        self.writer().journal.erase()
+    }
+
     fn checkpoint_all(&self, running: &mut Option<Checkpoint>) -> Result<(), CommitError> {
         let mut rows = StepRows::most();
         loop {

@@ -114,6 +114,11 @@ impl Compactor {
         })
     }
 
+    /// Whether the new file holds every row.
+    pub(super) fn is_complete(&self) -> bool {
+        self.running.as_ref().is_some_and(|copy| copy.is_complete)
+    }
+
     /// Cancels the running compaction, if there is one.
     pub(super) fn cancel(&mut self) {
         if self.running.take().is_some() {

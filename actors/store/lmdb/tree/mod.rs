@@ -166,6 +166,11 @@ impl LmdbTree {
         compactor.step(&view, used_bytes, &self.reserve)
     }
 
+    /// Whether a compacted file is complete, and waits for a clean close.
+    pub(crate) fn is_compacted(&self) -> bool {
+        self.compactor().is_complete()
+    }
+
     /// Cancels a running compaction and removes its file.
     pub fn stop_compaction(&self) {
         self.compactor().cancel();

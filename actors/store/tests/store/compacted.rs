@@ -56,6 +56,35 @@ fn a_compacted_store_holds_what_it_held_in_a_shorter_file() {
 }
 
 #[test]
+fn no_file_holds_a_deleted_value_after_a_compaction() {
+    const SECRET: &[u8] = b"to be forgotten";
+    let dir = tempfile::tempdir().unwrap();
+    let holds_secret = |name: &str| {
+        let bytes = fs::read(dir.path().join(name)).unwrap();
+        bytes.windows(SECRET.len()).any(|window| window == SECRET)
+    };
+    let mut model = Model::default();
+    let store = open_journalled(dir.path(), 1);
+    for value in [Some(SECRET), None] {
+        commit(&store, &[model.put("p", "gone", value)]);
+        store.checkpoint().unwrap();
+    }
+    assert!(holds_secret("data.mdb") && holds_secret("journal"));
+
+    while !store.tree().compact_step().unwrap().is_complete {}
+    commit(&store, &[model.put("p", "kept", Some(b"1"))]);
+    store.close_clean().unwrap();
+    drop(store);
+    assert!(!holds_secret("data.mdb") && !holds_secret("journal"));
+
+    // The erased journal still takes a write through a crash.
+    let store = open_journalled(dir.path(), 2);
+    commit(&store, &[model.put("p", "later", Some(b"2"))]);
+    drop(store);
+    model.check(&open_journalled(dir.path(), 3));
+}
+
+#[test]
 fn a_compaction_is_discarded_without_a_clean_close() {
     let dir = tempfile::tempdir().unwrap();
     let mut model = Model::default();
