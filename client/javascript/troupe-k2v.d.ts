@@ -42,8 +42,9 @@ export interface BucketOptions {
   endpoints: string | readonly string[]
   /**
    * A function is called before the first request, and again when its credentials have expired or
-   * were revoked. After `timeoutSeconds` its `signal` is aborted. It throws `Denied` if the user is
-   * to get none; any other failure is `Unavailable`.
+   * were revoked. After `AccessDenied` it is called at most once in ten seconds, because their key
+   * may have been replaced. After `timeoutSeconds` its `signal` is aborted. It throws `Denied` if
+   * the user is to get none; any other failure is `Unavailable`.
    */
   credentials:
     | Credentials
@@ -352,6 +353,16 @@ export class Bucket {
   revoke(prefix: string, options?: CallOptions): Promise<void>
   /** The same for all credentials of this subject in the bucket, whatever their prefix. */
   revoke(options: CallOptions & { subject: string }): Promise<void>
+  /**
+   * Deletes all partitions whose keys begin with `prefix`, which must not be empty, and returns how
+   * many items it found. It needs permission to read and to write them.
+   *
+   * Revoke their writers first. To catch the writes that are still under way, it makes a further
+   * pass after a second, and ends only when such a pass finds nothing. A write that is stalled for
+   * longer can still arrive. If the tenth pass finds items, it throws `Conflict` with the code
+   * `StillWritten`. After any error a part may be deleted. Call it again then.
+   */
+  deletePartitions(prefix: string, options?: CallOptions): Promise<number>
 }
 
 /**
@@ -707,7 +718,10 @@ export class OutcomeUnknown extends K2VError {
   readonly name: 'OutcomeUnknown'
 }
 
-/** An item has several live values where one was asked for. Look at `values`, or call `resolve`. */
+/**
+ * An item has several live values where one was asked for. Look at `values`, or call `resolve`. With
+ * the code `StillWritten`, `deletePartitions` has given up, because others keep writing.
+ */
 export class Conflict extends K2VError {
   readonly name: 'Conflict'
 }

@@ -185,7 +185,11 @@ fn a_whole_partition_or_bucket_goes_only_with_a_yes() {
         program.ok_args(&["put", pk, "b", "x"]);
     }
     let keys = || program.ok("ls -o raw").text();
-    for line in ["rm p1 --all", "rm --all-partitions"] {
+    for line in [
+        "rm p1 --all",
+        "rm --partition-prefix p",
+        "rm --all-partitions",
+    ] {
         let refused = program.run(line);
         assert!(
             refused.code == 2 && refused.err.contains("--yes"),
@@ -201,6 +205,17 @@ fn a_whole_partition_or_bucket_goes_only_with_a_yes() {
         2
     );
     assert_eq!(program.run("rm p1 --all-partitions --yes").code, 2);
+    assert_eq!(program.run("rm p1 --partition-prefix p --yes").code, 2);
+    let empty = program.run_args(&["rm", "--partition-prefix", "", "--yes"]);
+    assert_eq!(empty.code, 2);
+
+    program.ok("put p1/a s x");
+    program.ok("put p1/b s x");
+    let dry = program.ok("rm --partition-prefix p1/ --dry-run -o raw");
+    assert_eq!(dry.text(), "p1/a\np1/b\n");
+    let deleted = program.ok("rm --partition-prefix p1/ --yes");
+    assert_eq!(deleted.text(), "2 items deleted\n");
+
     let dry = program.ok("rm --all-partitions --dry-run -o raw");
     assert_eq!(
         (dry.text().as_str(), keys().as_str()),

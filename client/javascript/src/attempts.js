@@ -70,6 +70,8 @@ export class Attempts {
     const isCutShort = this.#end - performance.now() < ATTEMPT_TIME.shortestMs
     if (error instanceof OutcomeUnknown && !(this.unknown && isCutShort)) this.unknown = error
     if (safety === IDENTIFIED_WRITE) {
+      // A request id belongs to one access key. Under another, the write would be applied again.
+      this.#call.isBoundToKey = Boolean(this.unknown)
       if (RECORDED_REFUSALS.includes(error.code)) throw error
       const wasTurnedAway = error.code === FOREIGN && error.status < 500
       if (isTransient(error) && (this.unknown || (error.status && !wasTurnedAway))) {

@@ -20,10 +20,12 @@ import {
 import { READ, REPEATABLE_WRITE, search } from './call.js'
 import { Caller } from './caller.js'
 import { hex, jsonBytes, toBase64, utf8 } from './encoding.js'
-import { InvalidRequest } from './errors.js'
+import { Conflict, InvalidRequest } from './errors.js'
 import { hmac, hmacKey } from './hashes.js'
+import { DELETION_PARTITIONS_MAX, DELETION_PASSES_MAX, DELETION_PAUSE_MS } from './limits.js'
 import { batchEntry, paginate, write } from './operations.js'
 import { Partition } from './partition.js'
+import { pause } from './time.js'
 import { Item } from './values.js'
 import { follow } from './watch.js'
 
@@ -122,7 +124,44 @@ export class Bucket {
 
   async *partitions(options) {
     checkCount('partitions', arguments, 1)
-    const { prefix, end, reverse, signal, ...paging } = checked('partitions', options, LISTING)
+    for await (const page of this.#index(checked('partitions', options, LISTING))) yield* page
+  }
+
+  async deletePartitions(prefix, options) {
+    checkCount('deletePartitions', arguments, 2)
+    const { signal } = checked('deletePartitions', options, ['signal'])
+    if (!isName(prefix)) {
+      const rule = 'deletePartitions takes a prefix that is not empty'
+      throw new InvalidRequest(`${rule}, not ${describe(prefix)}`)
+    }
+
+    let deleted = 0
+    for (let pass = 0; pass < DELETION_PASSES_MAX; pass++) {
+      if (pass) await pause(DELETION_PAUSE_MS, signal)
+
+      let hasFound = false
+      for await (const page of this.#index({ prefix, pageSize: DELETION_PARTITIONS_MAX, signal })) {
+        hasFound = true
+        deleted += await this.#deleteWhole(page, signal)
+      }
+      if (pass && !hasFound) return deleted
+    }
+    const advice = 'stop or revoke their writers, and delete again'
+    throw new Conflict(`items are still being written under "${prefix}": ${advice}`, {
+      code: 'StillWritten',
+    })
+  }
+
+  #deleteWhole(partitions, signal) {
+    const body = JSON.stringify(partitions.map(({ partitionKey }) => ({ partitionKey })))
+    // Unlike in `deleteRange`, what a repetition finds besides is to be deleted too.
+    const call = { method: 'POST', safety: REPEATABLE_WRITE, query: { delete: '' }, body, signal }
+    const add = (sum, { deletedItems }) => sum + deletedItems
+    return this.#caller.call(call, ({ text }) => JSON.parse(text).reduce(add, 0))
+  }
+
+  /** The pages of a listing of partitions. */
+  #index({ prefix, end, reverse, signal, ...paging }) {
     const parse = ({ text }) => {
       const { partitionKeys, nextStart } = JSON.parse(text)
       return [
@@ -137,7 +176,7 @@ export class Bucket {
         query: { prefix, start, end, reverse, limit },
         signal,
       }, parse)
-    for await (const page of paginate(fetchPage, paging)) yield* page
+    return paginate(fetchPage, paging)
   }
 
   watch(scope, options) {

@@ -22,6 +22,7 @@ import {
   BACKOFF_MS,
   CLOCK_SKEW_MAX_MS,
   DEADLINE_SECONDS,
+  DENIED_RENEWAL_INTERVAL_MS,
   HEAD_START_MS,
   POLL_SILENCE_MAX_MS,
   PROBE_TIMEOUT_MS,
@@ -50,6 +51,8 @@ export class Caller {
   #credentials
   /** The credentials, unless a call must wait for them. */
   #atHand
+  /** When `AccessDenied` last had them renewed. */
+  #deniedAt = -Infinity
   #region
   #timeoutMs
   #deadlineSeconds
@@ -258,8 +261,9 @@ export class Caller {
       if (attempts.count || call.isSentOnce) {
         call.staysUntil = performance.now() + uploadMs(call)
       }
+      let credentials = this.#atHand
       try {
-        if (!this.#atHand) await this.credentials(attempts.allow(this.#timeoutMs), call.signal)
+        credentials ??= await this.credentials(attempts.allow(this.#timeoutMs), call.signal)
         if (!isMovable(call) && this.#isSilent(endpoint, SILENCE_MAX_MS)) {
           endpoint = await this.#findAnswering(endpoint, call.signal)
         }
@@ -277,7 +281,7 @@ export class Caller {
           continue
         }
 
-        const isRenewable = ENDED_CREDENTIALS.includes(error.code) && this.dropCredentials()
+        const isRenewable = this.#renews(error, credentials)
         const hasWaited = call.waitMs && performance.now() - beganAt >= WAITED_MIN_MS
         if (isRenewable && hasWaited && call.cutShort) {
           if (!attempts.unknown) return call.cutShort()
@@ -305,6 +309,18 @@ export class Caller {
         attempts.checkDeadline(error)
       }
     }
+  }
+
+  /** Whether the next attempt has other credentials than the `refused` ones, and may so pass. */
+  #renews({ code }, refused) {
+    if (ENDED_CREDENTIALS.includes(code)) return this.dropCredentials()
+    // A node does not reveal whether a key is deleted or only lacks a permission.
+    if (code !== 'AccessDenied' || !refused) return false
+    if (refused !== this.#atHand) return true
+
+    if (performance.now() < this.#deniedAt + DENIED_RENEWAL_INTERVAL_MS) return false
+    this.#deniedAt = performance.now()
+    return this.dropCredentials()
   }
 
   async #askAlone(endpoint, call, timeoutMs) {
@@ -433,11 +449,14 @@ export class Caller {
   async #prepare(endpoint, call, timeoutMs) {
     const path = this.#path(call.partitionKey)
     const query = Object.entries(call.query).filter(([, value]) => value != null)
-    const signer = new Signer(
-      await this.credentials(Math.min(timeoutMs, this.#timeoutMs), call.signal),
-      this.#region,
-      this.now(),
-    )
+    const credentials = await this.credentials(Math.min(timeoutMs, this.#timeoutMs), call.signal)
+    if (call.isBoundToKey && credentials.accessKeyId !== call.accessKeyId) {
+      const message = 'the write cannot be repeated, because its access key was replaced'
+      throw new Denied(message, { code: 'KeyReplaced' })
+    }
+    call.accessKeyId = credentials.accessKeyId
+
+    const signer = new Signer(credentials, this.#region, this.now())
     const bodyHash = call.body ? await sha256(call.body) : EMPTY_SHA256
     const unsigned = { host: endpoint.host, 'x-amz-content-sha256': bodyHash, ...call.headers }
     const headers = await signer.headers(call.method, path, query, unsigned, bodyHash)

@@ -29,6 +29,20 @@ export const REQUEST_WAIT_MAX_MS = 20_000
  * before.
  */
 export const WAITED_MIN_MS = 2_000
+/**
+ * `AccessDenied` has the function for credentials asked again at most once in this time. The cause
+ * may be a key that was replaced, but a caller who is rightly denied must not flood the backend.
+ */
+export const DENIED_RENEWAL_INTERVAL_MS = 10_000
+/** The partitions in one request of `deletePartitions`: few enough to finish before the timeout. */
+export const DELETION_PARTITIONS_MAX = 20
+/**
+ * Between its passes. It outlasts the writes that are under way at other nodes, whose delay a client
+ * cannot measure.
+ */
+export const DELETION_PAUSE_MS = 1_000
+/** If the last of so many passes still finds items, somebody keeps writing. */
+export const DELETION_PASSES_MAX = 10
 /** If a node's `Date` differs by more from this machine's time, the node's time is used. */
 export const CLOCK_SKEW_MAX_MS = 30_000
 /** How much silence may follow a lock's or a queue's `wait`. Then the call fails. */

@@ -62,12 +62,14 @@ export class Pipeliner {
     if (entries.length < PIPELINE_ENTRIES.fewest || isPaused) return resolveAll(entries, undefined)
 
     const timeoutMs = Math.max(...entries.map((entry) => entry.timeoutMs))
-    const exchange = await this.#prepare(pipelineCall(entries), timeoutMs).catch(() => undefined)
+    const pipeline = pipelineCall(entries)
+    const exchange = await this.#prepare(pipeline, timeoutMs).catch(() => undefined)
     // Alone, each call finds out for itself why nothing can be signed.
     if (!exchange) return resolveAll(entries, undefined)
     const uncancelled = entries.filter((entry) => entry.isOpen)
     if (uncancelled.length < entries.length) return this.#carry(uncancelled)
 
+    for (const { call } of entries) call.accessKeyId = pipeline.accessKeyId
     const refused = await new Pipeline(exchange, entries).run(this.#noteNode)
     if (!refused) return
     if (!mayPassAlone(refused)) return resolveAll(entries, refused)

@@ -186,6 +186,7 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
     moveWallClock: (_, seconds) => void (clock.wallOffset += seconds * 1000),
     poll: ({ timeout }, key, token) => items.poll(key, token, { timeoutSeconds: timeout }),
     partitions: (options) => bucket.partitions(options),
+    deletePartitions: (_, prefix) => bucket.deletePartitions(prefix),
     revoke: (_, prefix) => bucket.revoke(prefix),
     forgetHits: (_, key) => rate.reset(key),
     isHeld: () => held.isHeld,
@@ -274,10 +275,14 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
 async function runTrial({ tasks, options }) {
   const key = { accessKeyId: 'id', secretAccessKey: 'secret' }
   let serial = 0
+  const renew = () => {
+    const sessionToken = `s${++serial}`
+    return { ...key, accessKeyId: options.replaces_key ? `id${serial}` : 'id', sessionToken }
+  }
   const bucket = new Bucket({
     bucket: 'b',
     endpoints: Array.from({ length: options.endpoints }, (_, index) => `http://node${index}`),
-    credentials: options.renewable ? () => ({ ...key, sessionToken: `s${++serial}` }) : key,
+    credentials: options.renewable ? renew : key,
     deadlineSeconds: options.deadline,
     pipelining: options.pipelining ?? true,
   })

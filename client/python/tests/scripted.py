@@ -291,7 +291,8 @@ class Trial:
             return getattr(k2v, f"Async{name}" if is_async else name)
 
         def renewed() -> k2v.Credentials:
-            return k2v.Credentials("id", "secret", f"s{next(serials)}")
+            serial = next(serials)
+            return k2v.Credentials(f"id{serial}" if options.get("replaces_key") else "id", "secret", f"s{serial}")
 
         self._nodes = nodes
         self._is_async = is_async
@@ -355,6 +356,9 @@ class Trial:
 
     def _do_partitions(self, **options: object) -> object:
         return self._bucket.partitions(**options)
+
+    def _do_delete_partitions(self, prefix: str) -> object:
+        return self._bucket.delete_partitions(prefix)
 
     def _do_revoke(self, prefix: str) -> object:
         return self._bucket.revoke(prefix)

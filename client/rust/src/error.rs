@@ -26,7 +26,7 @@ pub enum Error {
     NoSuchBucket(Box<RemoteError>),
     /// The access key is unknown, the secret is wrong, the key lacks the permission, or temporary
     /// credentials have expired or were revoked (the codes `ExpiredToken` and `RevokedToken`: get
-    /// new ones).
+    /// new ones). A client keeps its credentials, so build another after their key was replaced.
     #[error("access denied ({0})")]
     AccessDenied(Box<RemoteError>),
     /// The client's clock and the server's are too far apart. If the server names its time, as
@@ -140,6 +140,15 @@ pub enum Error {
     StillConflicting {
         /// How often the item was read and written.
         rounds: u32,
+    },
+    /// Each pass of [`delete_partitions`](crate::Bucket::delete_partitions) found new items. Those
+    /// are deleted, but more may have arrived.
+    #[error(
+        "items are still being written under {prefix:?}: stop or revoke their writers, and delete again"
+    )]
+    StillWritten {
+        /// The prefix of the partitions.
+        prefix: String,
     },
     /// The lease of a lock ended while work ran under it, or the lock was deleted. Another client
     /// may hold it. The source is the last error since the lease was renewed.
@@ -255,6 +264,7 @@ impl Error {
             | Self::InvalidResponse(..)
             | Self::InvalidArgument(_)
             | Self::StillConflicting { .. }
+            | Self::StillWritten { .. }
             | Self::LockLost(_)
             | Self::LeaseLost { .. }
             | Self::Siblings { .. }
@@ -306,6 +316,7 @@ impl Error {
             | Self::QuotaExceeded(_) => ErrorClass::Denied,
             Self::PreconditionFailed(_)
             | Self::StillConflicting { .. }
+            | Self::StillWritten { .. }
             | Self::LockLost(_)
             | Self::LeaseLost { .. } => ErrorClass::PreconditionFailed,
             Self::Unavailable(_)
@@ -609,7 +620,7 @@ pub enum InvalidArgument {
         /// The variable.
         name: &'static str,
     },
-    /// The region, the id or the secret of the access key, or a prefix to revoke, is empty.
+    /// The region, the id or the secret of the access key, or a prefix to revoke or delete, is empty.
     #[error("the {what} is empty")]
     EmptySetting {
         /// The name of the setting.

@@ -126,6 +126,7 @@ mod call;
 mod client;
 pub mod compat;
 mod delegation;
+mod deletion;
 mod endpoint_pool;
 mod environment;
 mod error;

@@ -157,6 +157,18 @@ pub const UPDATE_PAUSE_BASE: Duration = Duration::from_millis(10);
 /// No pause between two rounds of an update is longer than this.
 pub const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// The partitions in one request of [`delete_partitions`](crate::Bucket::delete_partitions): few
+/// enough to finish before the timeout.
+pub const DELETION_PARTITIONS_MAX: usize = 20;
+
+/// The pause between the passes of that call. It outlasts the writes that are under way at other
+/// nodes, whose delay a client cannot measure.
+pub const DELETION_PAUSE: Duration = Duration::from_secs(1);
+
+/// If the last of so many passes still finds items, somebody keeps writing. The caller sees
+/// [`Error::StillWritten`](crate::Error::StillWritten).
+pub const DELETION_PASSES_MAX: u32 = 10;
+
 /// The longest life of a presigned URL that servers accept.
 pub const PRESIGNED_VALIDITY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 

@@ -227,9 +227,10 @@ impl From<&Error> for Exit {
     fn from(error: &Error) -> Self {
         match error {
             Error::NoSuchKey(_) | Error::NoSuchBucket(_) => Self::NotFound,
-            Error::Conflict(_) | Error::StillConflicting { .. } | Error::Siblings { .. } => {
-                Self::Conflict
-            }
+            Error::Conflict(_)
+            | Error::StillConflicting { .. }
+            | Error::StillWritten { .. }
+            | Error::Siblings { .. } => Self::Conflict,
             Error::PreconditionFailed(_) => Self::PreconditionFailed,
             // No other code may stand for a write that was perhaps applied.
             Error::OutcomeUnknown(cause) if matches!(**cause, Error::Timeout { .. }) => {

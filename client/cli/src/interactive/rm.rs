@@ -1,4 +1,4 @@
-//! `rm`: deletes items, ranges of them, or everything in a bucket.
+//! `rm`: deletes items, ranges of them, the partitions under a prefix, or everything in a bucket.
 
 use crate::failure::Failure;
 use crate::filter::Span;
@@ -6,8 +6,10 @@ use crate::output::{self, Format, Line, count, key};
 use crate::session::Session;
 use clap::Args;
 use futures_util::TryStreamExt;
+use k2v_client::limits::DELETION_PARTITIONS_MAX;
 use k2v_client::{
     BatchDelete, Bucket, CausalityToken, ETag, Error, InvalidArgument, KeyRange, PartitionCounts,
+    Partitions,
 };
 
 /// Delete items
@@ -15,12 +17,16 @@ use k2v_client::{
 /// `rm PK SK…` deletes items; `rm PK --prefix X`, `--start`, `--end` or `--all` deletes a range;
 /// `rm --all-partitions` empties the bucket. A value that is written meanwhile may stay.
 ///
-/// At a terminal, deleting a range asks for confirmation. Without one, --all and --all-partitions
-/// need --yes.
+/// `rm --partition-prefix X` deletes all partitions whose keys begin with X, such as those of an
+/// account. It ends only when a further pass, a second later, finds nothing. If others keep
+/// writing, the exit code is 4.
+///
+/// At a terminal, deleting a range asks for confirmation. Without one, --all, --partition-prefix
+/// and --all-partitions need --yes.
 #[derive(Debug, Args)]
 pub(crate) struct Rm {
     /// The partition key
-    #[arg(required_unless_present = "all_partitions")]
+    #[arg(required_unless_present_any = ["all_partitions", "partition_prefix"])]
     pk: Option<String>,
     /// The sort keys
     #[arg(conflicts_with_all = ["prefix", "start", "end", "all"])]
@@ -30,6 +36,9 @@ pub(crate) struct Rm {
     /// Every item of the partition
     #[arg(short, long, conflicts_with_all = ["prefix", "start", "end"], help_heading = "Filter")]
     all: bool,
+    /// Every item of the partitions whose keys begin with this
+    #[arg(long, value_name = "TEXT", conflicts_with_all = ["pk", "prefix", "start", "end", "all", "all_partitions", "if_match"], help_heading = "Filter")]
+    partition_prefix: Option<String>,
     /// Every item of every partition of the bucket
     #[arg(long, conflicts_with_all = ["pk", "prefix", "start", "end", "all"], help_heading = "Filter")]
     all_partitions: bool,
@@ -46,6 +55,9 @@ pub(crate) struct Rm {
 
 impl Rm {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        if let Some(prefix) = &self.partition_prefix {
+            return self.delete_partitions(session, prefix).await;
+        }
         let Some(pk) = &self.pk else {
             return run(session, self.dry_run, self.yes).await;
         };
@@ -130,6 +142,43 @@ impl Rm {
         report(session, deleted.into_iter().sum())
     }
 
+    async fn delete_partitions(&self, session: &mut Session, prefix: &str) -> Result<(), Failure> {
+        if prefix.is_empty() {
+            return Err(Failure::usage(
+                "--partition-prefix is empty, so nothing was deleted: check the variable that it comes from",
+            ));
+        }
+
+        let bucket = session.bucket()?;
+        let listing = bucket.partitions().prefix(prefix);
+        if self.dry_run {
+            return list(session, listing).await;
+        }
+
+        if !self.yes {
+            if !session.terminal.is_interactive() {
+                return Err(Failure::usage(
+                    "there is no terminal to ask at: --partition-prefix deletes only with --yes",
+                ));
+            }
+            let (partitions, items) = count_all(listing).await?;
+            let partitions = count(partitions, "partition");
+            let items = count(items, "item");
+            session.terminal.confirm(&format!(
+                "Delete all {items} in {partitions} under {}?",
+                key(prefix)
+            ))?;
+        }
+
+        let deleted = bucket.delete_partitions(prefix).await.map_err(|error| {
+            session
+                .terminal
+                .remark("a part may be deleted; the command can be repeated");
+            Failure::write(error)
+        })?;
+        report(session, deleted)
+    }
+
     /// How many items will be deleted. The index counts whole partitions; ranges are read.
     async fn count(&self, bucket: &Bucket, pk: &str) -> Result<u64, Error> {
         if self.all {
@@ -185,9 +234,6 @@ async fn live_token(bucket: &Bucket, pk: &str, sk: &str) -> Result<Option<Causal
     }
 }
 
-/// Partitions per delete request: few enough to finish before the timeout.
-const PARTITIONS_AT_ONCE: usize = 20;
-
 /// Empties the bucket, after asking for confirmation at a terminal.
 pub(super) async fn run(
     session: &mut Session,
@@ -197,7 +243,7 @@ pub(super) async fn run(
     let bucket = session.bucket()?;
     let name = key(bucket.name()).into_owned();
     if is_dry_run {
-        return list(session, &bucket).await;
+        return list(session, bucket.partitions()).await;
     }
 
     if !is_granted {
@@ -206,7 +252,7 @@ pub(super) async fn run(
                 "there is no terminal to ask at: --all-partitions empties the bucket only with --yes",
             ));
         }
-        let (partitions, items) = count_all(&bucket).await?;
+        let (partitions, items) = count_all(bucket.partitions()).await?;
         let partitions = count(partitions, "partition");
         let items = count(items, "item");
         session.terminal.confirm(&format!(
@@ -227,17 +273,17 @@ pub(super) async fn run(
     }
 }
 
-async fn count_all(bucket: &Bucket) -> Result<(u64, u64), Failure> {
+async fn count_all(listing: Partitions) -> Result<(u64, u64), Failure> {
     let add = async |(partitions, items): (u64, u64), partition: PartitionCounts| {
         Ok((partitions + 1, items.saturating_add(partition.entries)))
     };
-    Ok(bucket.partitions().try_fold((0, 0), add).await?)
+    Ok(listing.try_fold((0, 0), add).await?)
 }
 
 /// Returns the number of deleted items even if a request fails.
 async fn delete_all(session: &Session, bucket: &Bucket) -> (u64, Result<(), Failure>) {
     let counter = session.terminal.counter();
-    let mut chunks = bucket.partitions().try_chunks(PARTITIONS_AT_ONCE);
+    let mut chunks = bucket.partitions().try_chunks(DELETION_PARTITIONS_MAX);
     let mut deleted = 0;
     let done = loop {
         let partitions = match chunks.try_next().await {
@@ -259,11 +305,10 @@ async fn delete_all(session: &Session, bucket: &Bucket) -> (u64, Result<(), Fail
     (deleted, done)
 }
 
-async fn list(session: &mut Session, bucket: &Bucket) -> Result<(), Failure> {
+async fn list(session: &mut Session, listing: Partitions) -> Result<(), Failure> {
     let mut items = 0_u64;
-    let partitions = bucket
-        .partitions()
-        .inspect_ok(|partition| items = items.saturating_add(partition.entries));
+    let partitions =
+        listing.inspect_ok(|partition| items = items.saturating_add(partition.entries));
     let found = output::list(&mut session.out, partitions).await?;
     session.out.flush()?;
     let partitions = count(found, "partition");

@@ -256,6 +256,7 @@ class AsyncBucket(_bucket.BaseBucket):
     write = as_method(_bucket.write)
     read = as_method(_bucket.read)
     revoke = as_method(_bucket.revoke)
+    delete_partitions = as_method(_bucket.delete_partitions)
     partitions = as_stream(_bucket.partitions)
     watch = as_stream(_bucket.watch)
 

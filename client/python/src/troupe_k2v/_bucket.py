@@ -15,8 +15,8 @@ from . import _wire as wire
 from ._arguments import OMITTED, Duration, Omitted
 from ._calls import Answer, Call, Caller, Endpoint, Safety
 from ._credentials import Provider
-from ._effects import Steps, Stream
-from ._errors import InvalidRequest, K2VError
+from ._effects import Pause, Steps, Stream
+from ._errors import Conflict, InvalidRequest, K2VError
 from ._items import Change, Item, PartitionInfo, Version, Write
 from ._paging import Pager
 from ._secrets import hiding_locals
@@ -58,7 +58,8 @@ class BaseBucket:
         """`timeout` is how many seconds a node may be silent. `tls` replaces the system's settings for `https`.
 
         `credentials` may be a function, for an `AsyncBucket` also an `async` one. It is called before the first
-        request, and again when its credentials have expired or were revoked. It runs in a thread of its own, and is
+        request, and again when its credentials have expired or were revoked. After `AccessDenied` it is called at most
+        once in ten seconds, because their key may have been replaced. It runs in a thread of its own, and is
         awaited for at most `timeout`. It raises `Denied` if the user is to get none; other failures are `Unavailable`.
 
         `deadline` is how long a transaction, a conditional write or a take is repeated, at most ten minutes. The time
@@ -200,7 +201,45 @@ def partitions(
     page_size: int = limits.PAGE_SIZE,
 ) -> Stream[PartitionInfo]:
     """Streams the partitions that have live items, from `start` up to, but not including, `end`."""
+    bounds = arguments.bounds(prefix, start, end)
+    if arguments.check("reverse", reverse, bool):
+        bounds["reverse"] = "true"
+    return _index(self, bounds, limit, page_size).entries()
 
+
+def delete_partitions(self: BaseBucket, prefix: str) -> Steps[int]:
+    """Deletes all partitions whose keys begin with `prefix`, which must not be empty. Returns how many items it found.
+
+    It needs permission to read and to write them. Revoke their writers first. To catch the writes that are still under
+    way, it makes a further pass after a second, and ends only when such a pass finds nothing. A write that is stalled
+    for longer can still arrive. If the tenth pass finds items, it raises `Conflict` with the code `StillWritten`.
+
+    After any error a part may be deleted. Call it again then.
+    """
+    prefix = arguments.key("prefix", prefix)
+    deleted = 0
+    for number in range(limits.DELETION_PASSES_MAX):
+        if number:
+            yield Pause(limits.DELETION_PAUSE)
+
+        has_found = False
+        index = _index(self, {"prefix": prefix}, None, limits.DELETION_PARTITIONS_MAX)
+        while page := (yield from index.next_page()):
+            has_found = True
+            body = wire.body([{"partitionKey": partition.partition_key} for partition in page])
+            # Unlike in `delete_range`, what a repetition finds besides is to be deleted too.
+            call = Call("POST", Safety.REPEATABLE_WRITE, query={"delete": ""}, body=body)
+            deleted += yield from self._caller.call(call, lambda answer: sum(r["deletedItems"] for r in answer.json()))
+
+        if number and not has_found:
+            return deleted
+    raise Conflict(
+        f"items are still being written under {prefix!r}: stop or revoke their writers, and delete again",
+        code="StillWritten",
+    )
+
+
+def _index(self: BaseBucket, bounds: dict[str, str], limit: int | None, page_size: int) -> Pager[PartitionInfo]:
     def parse(answer: Answer) -> tuple[list[PartitionInfo], str | None]:
         result = answer.json()
         rows = result["partitionKeys"]
@@ -211,10 +250,7 @@ def partitions(
         query = {**bounds, **{name: str(value) for name, value in wire.given(start=start, limit=size).items()}}
         return self._caller.call(Call("GET", Safety.READ, query=query), parse)
 
-    bounds = arguments.bounds(prefix, start, end)
-    if arguments.check("reverse", reverse, bool):
-        bounds["reverse"] = "true"
-    return Pager(fetch, bounds.get("start"), limit, page_size).entries()
+    return Pager(fetch, bounds.get("start"), limit, page_size)
 
 
 def watch(

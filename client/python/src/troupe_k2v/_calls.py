@@ -99,6 +99,10 @@ class Call:
     may_share: bool = False
     """Whether it is a ReadItem or a Transact that may travel in a pipeline."""
     traceparent: str | None = None
+    access_key_id: str | None = None
+    """The key that has signed the last copy."""
+    is_bound_to_key: bool = False
+    """Whether a copy with its request id may have been applied. Under another key that id would be applied again."""
 
     @property
     def upload_time(self) -> int:
@@ -258,6 +262,7 @@ class Attempts:
         self._last = error
         if isinstance(error, OutcomeUnknown):
             self.unknown = error
+            self._call.is_bound_to_key = self._has_id
         was_turned_away = error.code == FOREIGN and (error.status or 0) < 500
         self.was_received |= bool(self.unknown or (error.status and not was_turned_away))
         if is_transient(error) and self._call.is_repeated and self._may_repeat(knows_cluster):
@@ -482,7 +487,10 @@ class Caller:
         return not attempts.was_received and refusal.code in ("RequestIdTooNew", "RequestIdExpired")
 
     def _renews(self, refusal: K2VError, credentials: Credentials) -> bool:
-        """Has the next request ask for new credentials, if these have ended and there is a function for that."""
+        """Has the next request ask for new credentials, if these may have ended and there is a function for that."""
+        # A node does not reveal whether a key is deleted or only lacks a permission.
+        if refusal.code == "AccessDenied":
+            return self.credentials.renew_denied(credentials)
         return refusal.code in ENDED_CREDENTIALS and self.credentials.renew(credentials)
 
     def _identify(self, call: Call, attempts: Attempts) -> None:
@@ -577,6 +585,10 @@ class Caller:
         The node may be silent for `timeout`. For `stays`, the call does not leave it for another.
         """
         credentials = self.credentials.held or (yield from self.credentials.get(min(self._timeout, timeout)))
+        if call.is_bound_to_key and credentials.access_key_id != call.access_key_id:
+            raise Denied("the write cannot be repeated, because its access key was replaced", code="KeyReplaced")
+        call.access_key_id = credentials.access_key_id
+
         target, headers, body = self.sign(endpoint, call, credentials)
         # Not signed, because proxies that take part in a trace rewrite it.
         if call.traceparent:

@@ -1,6 +1,7 @@
 """A bucket's credentials: fixed ones, or those of a function that is asked again when they have ended."""
 
 import inspect
+import math
 import time
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
@@ -24,6 +25,7 @@ class CredentialSource:
         self.held = None if callable(given) else arguments.check("credentials", given, Credentials)
         """The credentials, unless the function must be asked first."""
         self._asked_until = 0.0
+        self._denied_at = -math.inf
 
     def get(self, timeout: float) -> Steps[Credentials]:
         """Concurrent calls share one call of the function, but none waits for longer than `timeout`."""
@@ -56,6 +58,15 @@ class CredentialSource:
         if self._function and self.held is ended:
             self.held = None
         return bool(self._function)
+
+    def renew_denied(self, denied: Credentials) -> bool:
+        """Like `renew`, after `AccessDenied`. Also false if another such refusal has just had them renewed."""
+        if self.held is denied:
+            now = time.monotonic()
+            if now < self._denied_at + limits.DENIED_RENEWAL_INTERVAL:
+                return False
+            self._denied_at = now
+        return self.renew(denied)
 
     def forget(self) -> bool:
         """Has the function asked again, because it may grant more by now. False if there is no function."""

@@ -80,4 +80,7 @@ class LockLost(K2VError):
 
 
 class Conflict(K2VError):
-    """An item has several live values where one was asked for. Look at `values`, or write one in their place."""
+    """An item has several live values where one was asked for. Look at `values`, or write one in their place.
+
+    With the code `StillWritten`, `delete_partitions` has given up, because others keep writing.
+    """

@@ -42,6 +42,10 @@ UPLOAD_BYTES_PER_SECOND_MIN = 8 << 10
 CREDENTIALS_PAUSE = 0.02
 """How often a call looks whether another one has got new credentials."""
 
+DENIED_RENEWAL_INTERVAL = 10.0
+"""`AccessDenied` has the function for credentials asked again at most once in this time. The cause may be a key that
+was replaced, but a caller who is rightly denied must not flood the backend."""
+
 CALLS_MAX = 100
 """How many calls of an `AsyncBucket` are under way at once. Others wait in line. Watches and polls do not count.
 
@@ -122,6 +126,15 @@ POLL_REQUEST_MAX = 30
 
 WAITED_MIN = 2.0
 """Such a request has waited if its refusal takes this long. Otherwise its credentials had ended before."""
+
+DELETION_PARTITIONS_MAX = 20
+"""The partitions in one request of `delete_partitions`: few enough to finish before the timeout."""
+
+DELETION_PAUSE = 1.0
+"""Between its passes. It outlasts the writes that are under way at other nodes, whose delay a client cannot measure."""
+
+DELETION_PASSES_MAX = 10
+"""If the last of so many passes still finds items, somebody keeps writing."""
 
 UPDATE_ROUNDS_MAX = 64
 """How often `update` and `resolve` write before they give up against other writers."""

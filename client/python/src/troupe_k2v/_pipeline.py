@@ -149,6 +149,7 @@ class Pipeline:
 
             for entry in entries:
                 entry.attempt.was_sent = True
+                entry.attempt.call.access_key_id = credentials.access_key_id
             connection.is_frozen = self._caller.watchdog(self._endpoint, call)
             yield from connection.request(call.method, target, headers, body, self._silence_max + call.upload_time)
             self._endpoint.answered_at = time.monotonic()

@@ -466,6 +466,7 @@ impl Task {
                 written.iter().map(etag_of).collect()
             }
             "revoke" => json!(self.bucket.revoke(key()).await?),
+            "delete_partitions" => self.bucket.delete_partitions(key()).await?.into(),
             other => panic!("there is no step {other}"),
         })
     }

@@ -40,7 +40,9 @@ FAULTS = {
     "slow": Fault(429, "SlowDown", (("retry-after", str(RETRY_AFTER)),), error="slow_down"),
     "skewed": Fault(403, "RequestTimeTooSkewed", error="denied"),
     "expired": Fault(403, "ExpiredToken", error="denied"),
-    "denied": Fault(403, "AccessDenied", error="denied", is_final=True),
+    # Other credentials may cure the first of these two, and none the second.
+    "disabled": Fault(403, "AccessDenied", error="denied"),
+    "denied": Fault(403, "HostRewritten", error="denied", is_final=True),
     "large": Fault(413, "EntityTooLarge", error="invalid", is_final=True),
     "full": Fault(507, "InsufficientStorage", NOT_APPLIED, is_final=True),
 }

@@ -332,6 +332,13 @@ class Node:
                 keys, on = store.page(request.query)
                 counters = dict.fromkeys(("entries", "conflicts", "values", "bytes"), 1)
                 return 200, {}, {"partitionKeys": [{"pk": key, **counters} for key in keys], **on}
+            case "delete" if request.json[0]["partitionKey"] != "p":
+                # As in the index, each item stands for a partition.
+                keys = [query["partitionKey"] for query in request.json]
+                counts = [{"partitionKey": key, "deletedItems": int(store.items[key].exists)} for key in keys]
+                for key in keys:
+                    store.put(key, None)
+                return 200, {}, counts
             case "delete":
                 deleted = store.take("p", request.json[0] | {"limit": None})
                 return 200, {}, [{"partitionKey": "p", "deletedItems": len(deleted)}]

@@ -325,7 +325,7 @@ def ended_credentials_are_renewed(client: Client) -> None:
     def tokens(node: Node) -> list[str]:
         return [attempt.request.headers["x-amz-security-token"] for attempt in node.attempts]
 
-    for code in ("ExpiredToken", "RevokedToken"):
+    for code in ("ExpiredToken", "RevokedToken", "AccessDenied"):
         for call in (step("get", "a"), step("insert", "a", "x"), step("incr", "b"), step("watch", 1)):
             trial = client.run(Node([Fault(403, code)], ITEMS), call, step("get", "c"), renewable=True)
             assert not trial.outcomes[0][1].error and tokens(trial.node) == ["s1", "s2", "s2"]
@@ -333,6 +333,47 @@ def ended_credentials_are_renewed(client: Client) -> None:
     trial = client.run(Node(["denied"], ITEMS), step("get", "a"), step("get", "a"), renewable=True)
     assert trial.results == ["denied", "1"] and tokens(trial.node) == ["s1", "s1"]
     assert client.run(Node(["skewed", "expired"]), step("incr", "a"), renewable=True).last.value == 1
+
+
+def rightly_denied_caller_seldom_asks_for_credentials(client: Client) -> None:
+    calls = [step("get", "a"), step("sleep", 1)] * 15
+    trial = client.run(Node(["disabled"] * 99), *calls, renewable=True)
+    assert trial.results == ["denied"] * 15 and len(trial.node.attempts) == 17
+    assert trial.node.attempts[-1].request.headers["x-amz-security-token"] == "s3"
+
+    for call in (step("watch", 1), step("poll", "a", "t0", timeout=50), step("work", 1, 1), step("acquire")):
+        trial = client.run(Node(["disabled"] * 99), call, renewable=True)
+        assert trial.last.error == "denied" and len(trial.node.attempts) == 2
+
+    # Credentials without a function cannot be renewed.
+    trial = client.run(Node(["disabled"]), step("get", "a"))
+    assert trial.last.error == "denied" and len(trial.node.attempts) == 1
+
+
+def concurrent_calls_outlast_a_replaced_key(client: Client) -> None:
+    """One refusal arrives only after the others have had the credentials renewed."""
+    late = Raw((3, '{"code": "AccessDenied", "message": ""}'), status=403)
+    node = Node([late, "disabled", "disabled"], ITEMS)
+    beside = [[step("sleep", 1), step("incr", key)] for key in "bc"]
+    options = {"renewable": True, "replaces_key": True, "pipelining": False}
+    assert client.run(node, step("sleep", 1), step("incr", "a"), beside=beside, **options).results == [2, 3, 4]
+    assert {attempt.request.headers["x-amz-security-token"] for attempt in node.attempts} == {"s1", "s2"}
+
+
+def write_in_doubt_is_not_repeated_under_another_key(client: Client) -> None:
+    """A request id belongs to one access key, so the cluster would apply the write again."""
+    for refusal in ("expired", "disabled"):
+        for call in (step("incr", "a"), step("create", "new", "x"), step("take")):
+            trial = client.run(Node(["lost", refusal], ITEMS), call, step("get", "c"), renewable=True, replaces_key=True)
+            assert trial.results == ["unknown", "3"] and len(trial.node.attempts) == 3
+
+        trial = client.run(Node(["unapplied", refusal]), step("incr", "a"), renewable=True, replaces_key=True)
+        assert trial.last.value == 1
+
+    # The key that has signed a pipeline counts for its calls.
+    beside = [[step("sleep", 1), step("incr", "b")]]
+    trial = client.run(Node(["lost"], ITEMS), step("sleep", 1), step("incr", "a"), beside=beside, renewable=True)
+    assert trial.results == [2, 3]
 
 
 def wait_outlasts_many_credentials(client: Client) -> None:
@@ -358,6 +399,32 @@ def broken_take_outlasts_many_credentials(client: Client) -> None:
 
 
 # --- What is sent
+
+
+def partitions_are_deleted_until_a_further_pass_finds_none(client: Client) -> None:
+    delete = step("delete_partitions", "u/bob/")
+    others = {"u/bo": "1", "u/bob": "1", "u/bobby/a": "1"}
+    for count in (0, 1, 20, 45):
+        for arrivals in ([], [0.5], [0.5, 1.5]):
+            node = Node(items=others | {f"u/bob/{number}": "1" for number in range(count)})
+            for at in arrivals:
+                node.plan(at, lambda node=node: node.store.put("u/bob/0", "late"))
+            assert client.run(node, delete, delete).results == [count + len(arrivals), 0]
+            assert node.store.live() == others
+            assert all(len(attempt.request.json) <= 20 for attempt in node.sent("delete"))
+
+    for fault in ("lost", "reset", "unapplied", "slow"):
+        trial = client.run(Node([None, fault], others | {"u/bob/a": "1"}), delete)
+        assert not trial.last.error and trial.node.store.live() == others
+
+    # A writer that never stops must not keep the call running for ever.
+    node = Node()
+    for second in range(99):
+        node.plan(second + 0.5, lambda: node.store.put("u/bob/a", "again"))
+    assert client.run(node, delete).last.error == "precondition" and len(node.sent("index")) == 10
+
+    trial = client.run(Node(items=others), step("delete_partitions", ""))
+    assert trial.last.error == "invalid" and not trial.node.attempts
 
 
 def every_write_sends_its_expiry(client: Client) -> None:

@@ -16,6 +16,8 @@ DEADLINE = 60
 PAUSE_MAX = 5
 # A holder renews after a third of it, and the rest outlasts the deadline of that call.
 LONG_LEASE = 300
+# After these, a client asks its function for other credentials.
+RENEWING = ("expired", "disabled")
 
 READ, IDENTIFIED, REPEATABLE, SINGLE = "read", "identified write", "write with a token", "write without one"
 
@@ -60,7 +62,7 @@ def is_final(client: Client, safety: str, fault: str) -> bool:
         return FAULTS[fault].is_final
     # It has no function for credentials, and the page states which other faults end a call without an id.
     is_not_repeated = safety != IDENTIFIED and fault in ("silent", "internal", "garbled")
-    return FAULTS[fault].is_final or fault == "expired" or is_not_repeated
+    return FAULTS[fault].is_final or fault in RENEWING or is_not_repeated
 
 
 def is_throttled_late(attempt: Attempt, first: Attempt) -> bool:
@@ -106,7 +108,7 @@ def check_repetition(attempts: list[Attempt], safety: str, is_in_doubt: bool) ->
     assert repetition.request.content == sent[0].content, "a repetition is another request"
     if is_in_doubt:
         assert repetition.request.id == sent[-2].id, "a write that may be applied has got another id"
-    if failed.fault == "expired":
+    if failed.fault in RENEWING:
         tokens = [request.headers["x-amz-security-token"] for request in sent[-2:]]
         assert tokens[0] != tokens[1], "the credentials were not renewed"
 
@@ -295,7 +297,7 @@ def watches_follow_the_rules(client: Client) -> None:
         ends = [fault for fault in faults if fault and FAULTS[fault].is_final]
         assert ends in ([], [last]), "it goes on after a refusal that cannot pass"
         if last:
-            is_corrected_in_vain = last in ("skewed", "expired") and (faults.count(last) > 1 or client.name == "Rust")
+            is_corrected_in_vain = last in ("skewed", *RENEWING) and (faults.count(last) > 1 or client.name == "Rust")
             assert ends or is_corrected_in_vain, f"it gives up after {last}"
             assert trial.last.error == FAULTS[last].error
         else:
@@ -339,7 +341,7 @@ def calls_move_to_the_next_endpoint(client: Client) -> None:
             if len(attempts) == 1:
                 continue
             first, second = attempts
-            if fault in ("slow", "skewed", "expired"):
+            if fault in ("slow", "skewed", *RENEWING):
                 assert second.endpoint == 0
             else:
                 assert second.endpoint == 1 and second.at - first.at < 0.005

@@ -88,7 +88,8 @@ class Client:
         """Runs `steps`, and the tasks `beside` them.
 
         The options are `endpoints` (a number), `deadline`, `pipelining`, `renewable` (credentials from a function,
-        with the session tokens `s1`, `s2` and so on), `lease` and `max_attempts`.
+        with the session tokens `s1`, `s2` and so on), `replaces_key` (each of those is of another access key), `lease`
+        and `max_attempts`.
         """
         tasks = [[*([] if cold else [WARM_UP]), *steps], *beside]
         trial = self.last = Trial(node, tasks, [[] for _ in tasks])

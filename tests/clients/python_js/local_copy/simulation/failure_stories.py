@@ -46,7 +46,8 @@ def the_sender_counts_an_edit_once_through_any_three_failures(user: User, kind) 
 
         device.link.release()
         assert device.call("entries") == user.items() == {"count": [str(expected + 1000 * script.overtakings)]}
-        check_writes([each for each in device.link.exchanges if "watch" not in each.query])
+        # A browser probes the node with HEAD after an outage.
+        check_writes([each for each in device.link.exchanges if "watch" not in each.query and each.method != "HEAD"])
 
 
 class WriteScript:

@@ -114,7 +114,7 @@ def an_item_that_is_too_large_waits_ten_minutes_or_until_the_copy_is_opened(user
 @for_each_kind
 def each_kind_of_refusal_is_narrowed_down_only_if_it_may_concern_one_item(user: User, kind) -> None:
     outcomes = {
-        "deny": ("AccessDenied", "ab", 2),
+        "deny": ("AccessDenied", "ab", 3),
         "full": ("InsufficientStorage", "ab", 1),
         "quota": ("QuotaExceeded", "b", 4),
         "crowded": ("TooManyConcurrentValues", "b", 3),
@@ -128,10 +128,11 @@ def each_kind_of_refusal_is_narrowed_down_only_if_it_may_concern_one_item(user: 
         time.sleep(1)
         assert device.call("status")["refused"] == dict.fromkeys(refused, code), fault
 
-        # Only access and quota depend on the credentials, which are renewed once.
+        # Only access and quota depend on the credentials, which the copy renews once. Before that, its bucket
+        # has done so for `AccessDenied`, as it does once in ten seconds.
         batches = batches_of(device)
         assert len(batches) == requests, fault
-        assert len({batch.key_id for batch in batches}) == (2 if fault in ("deny", "quota") else 1), fault
+        assert len({batch.key_id for batch in batches}) == {"deny": 3, "quota": 2}.get(fault, 1), fault
 
         # `sync` sends it again at once, unless it is too large.
         device.link.any_fault = lambda _: None

@@ -1,0 +1,73 @@
+//! Deletes all partitions under a prefix, such as those of an account.
+
+use crate::batch::{BatchDelete, parse_deleted};
+use crate::bucket::Bucket;
+use crate::call::Call;
+use crate::error::{Error, InvalidArgument};
+use crate::limits::{DELETION_PARTITIONS_MAX, DELETION_PASSES_MAX, DELETION_PAUSE};
+use crate::retry::Safety;
+use futures_util::TryStreamExt;
+
+impl Bucket {
+    /// Deletes all partitions whose keys begin with `prefix`, and returns how many items it found.
+    /// It needs permission to read and to write them.
+    ///
+    /// [Revoke](Self::revoke) their writers first. To catch the writes that are still under way, it
+    /// makes a further pass after [a pause](DELETION_PAUSE), and ends only when such a pass finds
+    /// nothing. A write that is stalled for longer can still arrive.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the prefix is empty. [`Error::StillWritten`] if others keep
+    /// writing. After any error but the first, a part may be deleted: call it again then.
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// bucket.revoke("u/bob/").await?;
+    /// println!("{} items deleted", bucket.delete_partitions("u/bob/").await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn delete_partitions(&self, prefix: impl AsRef<str>) -> Result<u64, Error> {
+        let prefix = prefix.as_ref();
+        if prefix.is_empty() {
+            return Err(InvalidArgument::EmptySetting { what: "prefix" }.into());
+        }
+
+        let mut deleted = self.delete_listed(prefix).await?.unwrap_or(0);
+        for _ in 1..DELETION_PASSES_MAX {
+            tokio::time::sleep(DELETION_PAUSE).await;
+            match self.delete_listed(prefix).await? {
+                Some(items) => deleted = deleted.saturating_add(items),
+                None => return Ok(deleted),
+            }
+        }
+        Err(Error::StillWritten {
+            prefix: prefix.to_owned(),
+        })
+    }
+
+    /// One pass. Returns the number of items, or `None` if the index lists no partition.
+    async fn delete_listed(&self, prefix: &str) -> Result<Option<u64>, Error> {
+        let mut chunks = self
+            .partitions()
+            .prefix(prefix)
+            .map_ok(|partition| BatchDelete::all(partition.partition_key))
+            .try_chunks(DELETION_PARTITIONS_MAX);
+
+        let mut deleted: Option<u64> = None;
+        while let Some(queries) = chunks.try_next().await.map_err(|error| error.1)? {
+            let mut call = Call::delete_batch(&self.name, &queries)?;
+            // Unlike in `delete_batch`, what a repetition finds besides is to be deleted too.
+            call.safety = Safety::CoveredWrite;
+            let counts = self
+                .client
+                .write(&call, |answer| {
+                    answer.json(|body| parse_deleted(body, queries.len()))
+                })
+                .await?;
+            let before = deleted.unwrap_or(0);
+            deleted = Some(counts.into_iter().fold(before, u64::saturating_add));
+        }
+        Ok(deleted)
+    }
+}
