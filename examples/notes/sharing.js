@@ -11,6 +11,10 @@
 //                             notebook. A guest is `invited` at first, an owner `deleting` at last
 //   guest/OWNER/TITLE/USER    the same for a guest, for the owner's list
 //   count/USER                how many notebooks the user owns
+//   created/USER              how many the user has ever created
+//
+// A share that has ended is overwritten with the state `ended`, and never deleted. By default a
+// restore brings back deleted items, and would so admit a removed guest again.
 
 import { Bucket, NEVER, PreconditionFailed } from 'troupe-k2v'
 
@@ -24,6 +28,10 @@ const RATES = { requestsPerSecond: 50, bytesPerSecond: 2_000_000 }
 const NOTEBOOK_BYTES_MAX = 200_000
 /** This bounds what a user can store. */
 const NOTEBOOKS_MAX = 50
+/** This bounds the ended shares that a user can leave behind, because those stay for good. */
+const NOTEBOOKS_EVER_MAX = 1000
+
+const ENDED = { state: 'ended' }
 
 const kv = Bucket.fromEnv()
 const access = kv.partition('access')
@@ -84,16 +92,22 @@ async function credentials(user, { owner, title, forUser = user }) {
 }
 
 async function create(user, { title }) {
+  const before = await access.get(`member/${user}/${nameOf(user, title)}`)
+  if (shareIn(before)) return
+
   const ownership = { state: 'member', mayWrite: true }
   try {
     await access.transact([
-      { sortKey: `member/${user}/${nameOf(user, title)}`, set: ownership, condition: 'absent' },
+      { sortKey: before.sortKey, set: ownership, condition: unchanged(before) },
       { sortKey: `count/${user}`, add: 1, max: NOTEBOOKS_MAX },
+      { sortKey: `created/${user}`, add: 1, max: NOTEBOOKS_EVER_MAX },
     ])
   } catch (error) {
     if (!(error instanceof PreconditionFailed)) throw error
     const exists = error.failed.some(({ reason }) => reason === 'condition')
-    if (!exists) throw new Refusal(409, `You can have at most ${NOTEBOOKS_MAX} notebooks.`)
+    if (exists) return
+    const limits = `${NOTEBOOKS_MAX} notebooks, and create ${NOTEBOOKS_EVER_MAX} in all`
+    throw new Refusal(409, `You can have at most ${limits}.`)
   }
 }
 
@@ -107,13 +121,15 @@ async function share(user, request) {
 
   // Nothing changes if the guest has a share already, or if a deletion has begun since the check.
   const invitation = { state: 'invited', mayWrite }
-  const listed = `guest/${notebook}/${guest}`
-  await tryTransact([
-    { sortKey: ownership.sortKey, condition: ownership.etag },
-    { sortKey: `member/${guest}/${notebook}`, set: invitation },
-    { sortKey: listed, set: invitation, condition: 'absent' },
-  ])
-  if ((await shareAt(listed))?.mayWrite === !mayWrite) {
+  const listed = await access.get(`guest/${notebook}/${guest}`)
+  if (!shareIn(listed)) {
+    await tryTransact([
+      { sortKey: ownership.sortKey, condition: ownership.etag },
+      { sortKey: `member/${guest}/${notebook}`, set: invitation },
+      { sortKey: listed.sortKey, set: invitation, condition: unchanged(listed) },
+    ])
+  }
+  if ((await shareAt(listed.sortKey))?.mayWrite === !mayWrite) {
     throw new Refusal(409, `${guest} has other rights here: stop sharing first.`)
   }
 }
@@ -121,7 +137,7 @@ async function share(user, request) {
 async function accept(user, { owner, title }) {
   const notebook = nameOf(owner, title)
   const invitation = await access.get(`member/${user}/${notebook}`)
-  const accepted = invitation.exists && { ...invitation.json(), state: 'member' }
+  const accepted = shareIn(invitation) && { ...invitation.json(), state: 'member' }
   const isAccepted = accepted && await tryTransact([
     { sortKey: invitation.sortKey, set: accepted, condition: invitation.etag },
     { sortKey: `guest/${notebook}/${user}`, set: accepted, condition: 'exists' },
@@ -142,8 +158,12 @@ async function withdraw(user, request) {
 async function deleteNotebook(user, { title }) {
   const notebook = nameOf(user, title)
   const sortKey = `member/${user}/${notebook}`
+  const ownership = await access.get(sortKey)
+  if (!shareIn(ownership)) return
+
   const deleting = { state: 'deleting', mayWrite: true }
-  const marked = await tryTransact([{ sortKey, set: deleting, condition: 'exists' }])
+  const marked = await tryTransact([{ sortKey, set: deleting, condition: ownership.etag }])
+  // Another call has just begun the deletion.
   if (!marked) return
 
   // Users are revoked, and not the prefix. The store keeps each revoked name for good, so ever new
@@ -151,15 +171,12 @@ async function deleteNotebook(user, { title }) {
   for (const [guest] of await sharesUnder(`guest/${notebook}/`)) await endShare(notebook, guest)
   await kv.revoke({ subject: user })
 
-  // Nobody has credentials by now, so nothing is written behind the deletion.
-  const prefix = `notebooks/${notebook}/`
-  for await (const { partitionKey } of kv.partitions({ prefix })) {
-    await kv.partition(partitionKey).deleteRange({ all: true })
-  }
+  // Nobody has credentials by now. This also deletes the writes that are still under way.
+  await kv.deletePartitions(`notebooks/${notebook}/`)
 
   // The owner sees the notebook, and can try again, until these steps have succeeded.
   await tryTransact([
-    { sortKey, delete: true, condition: marked[0].etag },
+    { sortKey, set: ENDED, condition: marked[0].etag },
     { sortKey: `count/${user}`, add: -1 },
   ])
 }
@@ -167,9 +184,9 @@ async function deleteNotebook(user, { title }) {
 async function endShare(notebook, guest) {
   const listed = `guest/${notebook}/${guest}`
   // This check also keeps an owner from ending their own membership.
-  if (!(await has(listed))) return
+  if (!(await shareAt(listed))) return
   const membership = `member/${guest}/${notebook}`
-  await access.delete(membership)
+  const ended = await access.set(membership, ENDED)
 
   // Only a guest who has accepted is revoked. Otherwise any owner could disturb any user.
   const share = await shareAt(listed)
@@ -181,8 +198,8 @@ async function endShare(notebook, guest) {
 
   // The owner sees the guest, and can try again, until these steps have succeeded.
   await tryTransact([
-    { sortKey: membership, condition: 'absent' },
-    { sortKey: listed, delete: true },
+    { sortKey: membership, condition: ended.etag },
+    { sortKey: listed, set: ENDED },
   ])
 }
 
@@ -208,7 +225,7 @@ async function checkShare(user, { title, guest }) {
 
 async function checkMember(user, notebook) {
   const membership = await access.get(`member/${user}/${notebook}`)
-  if (membership.exists && membership.json().state === 'member') return membership
+  if (shareIn(membership)?.state === 'member') return membership
   throw new Refusal(403, 'This notebook is not shared with you.')
 }
 
@@ -231,16 +248,27 @@ async function has(key) {
   return (await access.get(key)).exists
 }
 
-async function shareAt(key) {
-  const item = await access.get(key)
-  return item.exists ? item.json() : undefined
+/** The condition that nobody has written the item since this read. */
+function unchanged(item) {
+  return item.exists ? item.etag : 'absent'
 }
 
-/** Pairs of the rest of a key, and its value. */
+/** The item's share, unless it has none or that has ended. */
+function shareIn(item) {
+  const share = item.exists ? item.json() : ENDED
+  return share.state === ENDED.state ? undefined : share
+}
+
+async function shareAt(key) {
+  return shareIn(await access.get(key))
+}
+
+/** Pairs of the rest of a key, and its share. */
 async function sharesUnder(prefix) {
   const shares = []
   for await (const item of access.items({ prefix })) {
-    shares.push([item.sortKey.slice(prefix.length), item.json()])
+    const share = shareIn(item)
+    if (share) shares.push([item.sortKey.slice(prefix.length), share])
   }
   return shares
 }

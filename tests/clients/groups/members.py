@@ -1,12 +1,13 @@
 """What the members of a group can and cannot do, with the backend and the page's module of docs/how-to/groups.md.
 
-The guide's blocks are on the path as `backend`, beside `static/`. The environment is that of `troupe dev`.
+The guide's blocks are on the path as `backend`, beside `static/`. The environment is that of `troupe dev`, and `troupe` is on the path.
 """
 
 import logging
 import os
 import secrets
 import subprocess
+import tempfile
 import time
 import unittest
 from pathlib import Path
@@ -18,14 +19,25 @@ from troupe_k2v import NEVER, Bucket, Credentials, Denied, Unavailable
 from werkzeug.serving import make_server
 
 
+def troupe(*arguments: str) -> None:
+    done = subprocess.run(["troupe", *arguments], capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+
+
 class User:
     """Has the session that a sign-in leaves."""
 
-    def __init__(self) -> None:
-        self.id = secrets.token_hex(4)
+    def __init__(self, sub: str | None = None) -> None:
+        self.sub = sub or secrets.token_hex(4)
         self.browser = backend.app.test_client()
         with self.browser.session_transaction() as session:
-            session.update(user=self.id, until=time.time() + 3600)
+            session.update(backend.begin_session(self.sub))
+            self.id = session["user"]
+
+    def with_copied_cookie(self) -> "User":
+        thief = User()
+        thief.browser.set_cookie("session", self.browser.get_cookie("session").value)
+        return thief
 
     def status(self, name: str, /, **body: object) -> int:
         return self.browser.post(f"/api/{name}", json=body).status_code
@@ -75,6 +87,8 @@ class Members(unittest.TestCase):
         self.assertEqual(self.ann.status("invite", group=self.home, role="owner"), 403)
         self.assertEqual(self.bob.status("remove", group=self.home, member=self.cem.id), 403)
         self.assertEqual(self.ann.status("remove", group=self.home, member=self.ann.id), 403)
+        self.assertEqual(self.bob.status("hand_over", group=self.home, member=self.cem.id), 403)
+        self.assertEqual(self.bob.status("delete_group", group=self.home), 403)
 
     def test_an_invitation_admits_one_new_member(self) -> None:
         code = self.invitation("reader")
@@ -105,6 +119,92 @@ class Members(unittest.TestCase):
         codes = (spare, to_club, self.invitation("reader"))
         self.assertEqual([self.bob.status("join", name="Bob", code=code) for code in codes], [403, 200, 200])
 
+    def test_a_default_restore_readmits_nobody(self) -> None:
+        used, spare = self.invitation("reader"), self.invitation("writer")
+        club = self.cem.call("create", name="Cem", title="Club")["group"]
+        to_club = self.cem.call("invite", group=club, role="reader")["code"]
+        party = self.ann.call("create", name="Ann", title="Party")["group"]
+        self.bob.call("join", name="Bob", code=self.ann.call("invite", group=party, role="writer")["code"])
+        thief = self.stranger.with_copied_cookie()
+        entries = backend.kv[f"g/{self.home}/{self.ann.id}/2027"]
+        entries.set("e/1", "lost by a bug")
+        repository = f"{self.enterContext(tempfile.TemporaryDirectory())}/backups"
+        troupe("backup", "create", repository, "--bucket", backend.kv.name)
+
+        User().call("join", name="Dan", code=used)
+        User().call("join", name="Eve", code=to_club)
+        self.ann.call("remove", group=self.home, member=self.bob.id)
+        self.ann.call("delete_group", group=party)
+        self.stranger.call("sign-out")
+        entries.delete("e/1")
+        troupe("backup", "restore", repository, "--bucket", backend.kv.name, "--yes")
+
+        self.assertTrue(entries.get("e/1"))
+        self.assertEqual(self.bob.call("account")["groups"], {})
+        for group in (self.home, party):
+            self.assertEqual(self.bob.status("credentials", group=group, purpose="read"), 403)
+        for code in (used, spare, to_club):
+            self.assertEqual(self.bob.status("join", name="Bob", code=code), 403)
+        self.assertEqual(thief.status("account"), 401)
+
+        # The owner of a deleted group has not become its owner again.
+        self.ann.call("hand_over", group=self.home, member=self.cem.id)
+        self.ann.call("delete_account")
+
+    def test_an_owner_hands_over_and_leaves(self) -> None:
+        self.ann.call("remove", group=self.home, member=self.bob.id)
+        for heir in (self.ann, self.bob, self.stranger):
+            self.assertEqual(self.ann.status("hand_over", group=self.home, member=heir.id), 403)
+        self.assertEqual(self.ann.status("delete_account"), 403)
+
+        spare = self.invitation("writer")
+        self.ann.call("hand_over", group=self.home, member=self.cem.id)
+        self.assertEqual(self.bob.status("join", name="Bob", code=spare), 403)
+        self.assertEqual(self.ann.status("invite", group=self.home, role="reader"), 403)
+        self.ann.call("remove", group=self.home, member=self.ann.id)
+        members = self.cem.call("account")["groups"][self.home]["members"].values()
+        roles = {member["name"]: member["role"] for member in members}
+        self.assertEqual(roles, {"Ann": "former", "Bob": "former", "Cem": "owner"})
+
+    def test_a_deletion_of_a_group_that_has_failed_can_be_repeated(self) -> None:
+        spare = self.invitation("writer")
+        self.bob.store(self.home, "write")[f"g/{self.home}/{self.bob.id}/2027"].set("e/1", "x")
+        stores = [user.store(self.home, "read") for user in (self.ann, self.bob, self.cem)]
+        for step in ("revoke", "delete_partitions"):
+            with mock.patch.object(backend.kv, step, side_effect=Unavailable("away")), self.assertLogs():
+                self.assertEqual(self.ann.status("delete_group", group=self.home), 503)
+            self.assertEqual(self.ann.call("account")["groups"][self.home]["role"], "deleting")
+            self.assertEqual(self.stranger.status("join", name="Dan", code=spare), 403)
+
+        self.ann.call("delete_group", group=self.home)
+        self.assertEqual([self.read(store) for store in stores], ["RevokedToken"] * 3)
+        self.assertEqual([user.call("account")["groups"] for user in (self.ann, self.bob, self.cem)], [{}] * 3)
+        self.assertEqual(list(backend.kv.partitions(prefix=f"g/{self.home}/")), [])
+
+    def test_a_deleted_account_leaves_no_entry_name_or_session(self) -> None:
+        laptop = User(self.bob.sub)
+        self.bob.store(self.home, "write")[f"g/{self.home}/{self.bob.id}/2027"].set("e/1", "x")
+        self.bob.call("delete_account")
+        self.assertEqual(laptop.status("account"), 401)
+        self.assertEqual(list(backend.kv.partitions(prefix=f"g/{self.home}/")), [])
+        members = self.ann.call("account")["groups"][self.home]["members"]
+        self.assertEqual(members[self.bob.id], {"name": "", "role": "former"})
+
+    def test_a_member_with_any_sub_can_be_removed(self) -> None:
+        for sub in ("x" * 300, "é/" * 100, "line\nbreak"):
+            member = User(sub)
+            member.call("join", name="Dan", code=self.invitation("reader"))
+            store = member.store(self.home, "read")
+            self.ann.call("remove", group=self.home, member=member.id)
+            self.assertEqual(self.read(store), "RevokedToken")
+
+    def test_a_sign_out_ends_a_copied_cookie_and_its_credentials_but_no_other_session(self) -> None:
+        laptop, thief = User(self.bob.sub), self.bob.with_copied_cookie()
+        store = thief.store(self.home, "read")
+        self.bob.call("sign-out")
+        self.assertEqual((thief.status("account"), self.read(store)), (401, "RevokedToken"))
+        self.assertEqual(laptop.status("account"), 200)
+
     def test_an_expiry_outlasts_a_removal_until_the_backend_ends_it(self) -> None:
         name = f"g/{self.home}/{self.bob.id}/2027"
         in_an_hour = int(time.time()) + 3600
@@ -134,7 +234,9 @@ class Members(unittest.TestCase):
         self.assertEqual(backend.app.test_client().post("/api/account", json={}).status_code, 401)
         for call in ("account", "sign-out"):
             self.assertEqual(self.ann.browser.post(f"/api/{call}", data="{}", mimetype="text/plain").status_code, 415)
-        self.assertEqual(self.ann.status("admit"), 404)
+            nested = self.ann.browser.post(f"/api/{call}", data="[" * 1000, mimetype="application/json")
+            self.assertEqual(nested.status_code, 400)
+        self.assertEqual(self.ann.status("dismiss"), 404)
         for title in (None, ["Home"], "\ud800"):
             self.assertEqual(self.ann.status("create", name="Ann", title=title), 400)
 

@@ -64,6 +64,7 @@ def main(kind: str, folder: str, picture_file: str | None = None) -> None:
         else:
             ann.context.close()
             bob.context.close()
+            attacks.a_default_restore_readmits_nobody(site)
             sign_in.use_a_service(site, devices)
         assert not devices.errors, devices.errors
     print("the notes example works")

@@ -4,7 +4,7 @@ import json
 
 from playwright.sync_api import Page, expect
 
-from .sites import Site
+from .sites import Site, run
 from .stories import HOME, KEEP_CREDENTIALS, READ, card, cards, delete, status, text, write
 
 STORE = "([id, bytes]) => kept.partition('notebooks/ann/Home/notes').set(id, new Uint8Array(bytes))"
@@ -71,6 +71,32 @@ def an_owner_cannot_revoke_a_stranger(site: Site, bob: Page) -> None:
     for call in ("withdraw", "share", "withdraw"):
         assert site.status("an", f"/api/{call}", {"title": "Notes", "guest": "bob", "mayWrite": True}) == 200, call
     assert bob.evaluate(READ, "notebooks/ann/Home/notes") == "allowed"
+
+
+def a_default_restore_readmits_nobody(site: Site) -> None:
+    def call(user: str, name: str, title: str, **fields: object) -> int:
+        return site.status(user, f"/api/{name}", {"owner": "ann", "title": title, "guest": "an", **fields})
+
+    # At the backup the guest is a member of two notebooks, and invited to the third.
+    titles = ["Withdrawn", "Deleted", "Declined"]
+    for title in titles:
+        assert [call("ann", "create", title), call("ann", "share", title, mayWrite=True)] == [200, 200]
+    assert [call("an", "accept", title) for title in titles[:2]] == [200, 200]
+    repository = site.scratch / "backups"
+    run("troupe", "backup", "create", repository, "--bucket", "notes")
+
+    endings = [("ann", "withdraw"), ("ann", "delete"), ("an", "leave")]
+    assert [call(*ending, title) for ending, title in zip(endings, titles)] == [200] * 3
+    run("troupe", "backup", "restore", repository, "--bucket", "notes", "--yes")
+
+    for title in titles:
+        assert [call("an", "accept", title), call("an", "credentials", title)] == [403, 403], title
+    notebooks = json.loads(site.send("ann", "/api/account")[1])["notebooks"]
+    assert "ann/Deleted" not in notebooks and notebooks["ann/Withdrawn"]["guests"] == []
+
+    # The title is free again, and its old guest stays out.
+    assert call("ann", "create", "Deleted") == 200
+    assert [call(user, "credentials", "Deleted") for user in ("ann", "an")] == [200, 403]
 
 
 def a_damaged_value_can_be_discarded(ann: Page, bob: Page) -> None:
