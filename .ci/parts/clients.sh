@@ -98,9 +98,20 @@ javascript_client() {
         wait "$simulation" || { tail -n 100 simulation.log; false; }
         blocks docs/reference/k2v-api.md js >event_source.js
         suites+=("$python $tests/in_browser.py" "$python tests/clients/python_js/event_source.py event_source.js")
+        account_guide
     else
         skip "the JavaScript client in a browser, LocalCopy, and examples/notes" "Chromium or Playwright cannot be installed here"
     fi
+}
+
+# Part of `clients`: adds to its $suites one that follows the guide "Delete an account", with nodes of its own.
+account_guide() {
+    local language script=tests/clients/python_js/delete_account.py
+    mkdir delete-account
+    for language in py sh text; do
+        blocks docs/how-to/delete-account.md "$language" >"delete-account/$language"
+    done
+    suites+=("PYTHONPATH=$root/client/python/src $python $script $programs/troupe node_modules/troupe-k2v delete-account")
 }
 
 # Part of `clients`, which has installed both: the blocks of the guide for groups, and what a hostile member tries with them.
