@@ -586,9 +586,12 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.step(&mut running, rows_max)
     }
 
-    /// See [`Journal::erase`]. It must follow a [checkpoint](Self::checkpoint), and no commit may
-    /// follow it.
-    pub(super) fn erase_journal(&self) -> io::Result<()> {
+    /// Overwrites the journal's records with zeros, durably, because they hold deleted values too.
+    /// It must follow a [checkpoint](Self::checkpoint), and no commit may follow it.
+    ///
+    /// # Errors
+    /// The I/O error, or the tree lacks a record. No data is lost.
+    pub fn erase_journal(&self) -> io::Result<()> {
         self.writer().journal.erase()
     }
 

@@ -1,7 +1,7 @@
 //! Crashes at every point. The journal and tree files track which sectors are synced, and a crash
 //! keeps or loses each of the others. The reopened store must hold every acknowledged group, and
 //! each other group completely or not at all. Some runs end with a failed sync instead, and the
-//! next one begins with the page cache that it left.
+//! next one begins with the page cache that it left. Others end by erasing the journal.
 //!
 //! `TROUPE_TEST_CRASH_IMAGES` sets the number of crash images.
 //!
@@ -97,6 +97,8 @@ impl CrashScenario {
         let has_failed = self.random.random_bool(0.25);
         if has_failed {
             self.fail_a_sync(&store, &file);
+        } else if self.random.random_bool(0.25) {
+            self.erase_journal(&store, &moments);
         }
         drop(store);
         let moments = moments.take();
@@ -136,6 +138,16 @@ impl CrashScenario {
             store.sync_journal().is_err(),
             "a sync after a failed one proves nothing"
         );
+    }
+
+    /// Ends the run like the close after a compaction.
+    fn erase_journal(&self, store: &CrashStore, moments: &Moments) {
+        // This is refused while the tree lacks a record, and otherwise does no harm.
+        let _ = store.erase_journal();
+
+        store.checkpoint().unwrap();
+        moments.promise(self.models.len() - 1);
+        store.erase_journal().unwrap();
     }
 
     /// Checks that a crash image holds every group acknowledged at that point. Returns the number
