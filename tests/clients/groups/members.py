@@ -19,9 +19,18 @@ from troupe_k2v import NEVER, Bucket, Credentials, Denied, Unavailable
 from werkzeug.serving import make_server
 
 
-def troupe(*arguments: str) -> None:
+def troupe(*arguments: str) -> str:
     done = subprocess.run(["troupe", *arguments], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def with_new_key(name: str) -> Bucket:
+    troupe("key", "create", name)
+    troupe("bucket", "allow", backend.kv.name, "--key", name, "--read", "--write")
+    variables = dict(line.split("=", 1) for line in troupe("key", "export-env", name).splitlines())
+    key = Credentials(variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"])
+    return unittest.enterModuleContext(Bucket(backend.kv.name, os.environ["K2V_ENDPOINT"], key))
 
 
 class User:
@@ -47,10 +56,13 @@ class User:
         assert answer.status_code == 200, answer.text
         return answer.json
 
+    def credentials(self, group: str, purpose: str) -> Credentials:
+        issued = self.call("credentials", group=group, purpose=purpose)
+        return Credentials(issued["accessKeyId"], issued["secretAccessKey"], issued["sessionToken"])
+
     def store(self, group: str, purpose: str) -> Bucket:
         """With credentials that are never renewed."""
-        issued = self.call("credentials", group=group, purpose=purpose)
-        key = Credentials(issued["accessKeyId"], issued["secretAccessKey"], issued["sessionToken"])
+        key = self.credentials(group, purpose)
         return unittest.enterModuleContext(Bucket(backend.kv.name, os.environ["K2V_ENDPOINT"], key))
 
 
@@ -204,6 +216,16 @@ class Members(unittest.TestCase):
         self.bob.call("sign-out")
         self.assertEqual((thief.status("account"), self.read(store)), (401, "RevokedToken"))
         self.assertEqual(laptop.status("account"), 200)
+
+    def test_a_running_client_outlasts_the_replacement_of_the_backends_key(self) -> None:
+        store = Bucket(backend.kv.name, os.environ["K2V_ENDPOINT"], lambda: self.bob.credentials(self.home, "read"))
+        self.enterContext(store)
+        with mock.patch.object(backend, "kv", with_new_key("replaced")):
+            fixed = self.bob.store(self.home, "read")
+            self.assertEqual([self.read(fixed), self.read(store)], ["allowed", "allowed"])
+
+        troupe("key", "delete", "replaced", "--yes")
+        self.assertEqual([self.read(fixed), self.read(store)], ["AccessDenied", "allowed"])
 
     def test_an_expiry_outlasts_a_removal_until_the_backend_ends_it(self) -> None:
         name = f"g/{self.home}/{self.bob.id}/2027"
