@@ -98,20 +98,32 @@ javascript_client() {
         wait "$simulation" || { tail -n 100 simulation.log; false; }
         blocks docs/reference/k2v-api.md js >event_source.js
         suites+=("$python $tests/in_browser.py" "$python tests/clients/python_js/event_source.py event_source.js")
-        account_guide
+        prepare_account_guide node_modules/troupe-k2v
+        suites+=("${follow_guide[*]@Q}")
     else
         skip "the JavaScript client in a browser, LocalCopy, and examples/notes" "Chromium or Playwright cannot be installed here"
     fi
 }
 
-# Part of `clients`: adds to its $suites one that follows the guide "Delete an account", with nodes of its own.
-account_guide() {
-    local language script=tests/clients/python_js/delete_account.py
-    mkdir delete-account
+# Sets $follow_guide to a command that follows the guide "Delete an account", with nodes of its own.
+prepare_account_guide() { # JAVASCRIPT-PACKAGE
+    local language folder=$scratch/delete-account script=$root/tests/clients/python_js/delete_account.py
+    mkdir "$folder"
     for language in py sh text; do
-        blocks docs/how-to/delete-account.md "$language" >"delete-account/$language"
+        blocks docs/how-to/delete-account.md "$language" >"$folder/$language"
     done
-    suites+=("PYTHONPATH=$root/client/python/src $python $script $programs/troupe node_modules/troupe-k2v delete-account")
+    follow_guide=(env "PYTHONPATH=$root/client/python/src" "$python" -B "$script" "$programs/troupe" "$1" "$folder")
+}
+
+# In the long tier: that guide once more, and a hundred accounts that are deleted beside their writers.
+deleted_accounts() {
+    if ! provide chromium || ! provide_python console; then
+        skip "accounts that are deleted beside their writers" "Chromium or Playwright cannot be installed here"
+        return
+    fi
+    program
+    prepare_account_guide client/javascript
+    "${follow_guide[@]}" 100
 }
 
 # Part of `clients`, which has installed both: the blocks of the guide for groups, and what a hostile member tries with them.
