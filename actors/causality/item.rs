@@ -294,6 +294,15 @@ impl<'a> Item<'a> {
             .sum()
     }
 
+    /// The bytes of the values whose dots `is_counted` accepts.
+    pub fn value_bytes_of(&self, is_counted: impl Fn(Dot) -> bool) -> u64 {
+        self.siblings()
+            .filter(|(dot, _)| is_counted(*dot))
+            .filter_map(|(_, value)| value.bytes())
+            .map(|bytes| bytes.len() as u64)
+            .sum()
+    }
+
     /// Applies one client write: what `context` covers is discarded, `value` is added as `dot`.
     ///
     /// `dot.time` must exceed every time that its writer id ever minted, here or elsewhere.

@@ -810,7 +810,7 @@ impl ShardCore {
         let mut bytes = 0;
         let mut growth = Growth::default();
         for (index, item_writes) in items.enumerate() {
-            let (_, first) = item_writes[0];
+            let (first_at, first) = item_writes[0];
             let ItemWrite {
                 partition,
                 sort_key,
@@ -857,6 +857,10 @@ impl ShardCore {
             }
 
             if let Some(staged) = &mut staged {
+                if let Some(item_version) = staged.item_versions.get_mut(first_at) {
+                    item_version.rewritten_bytes = new.value_bytes_of(|dot| old.covers(dot));
+                }
+
                 let put = Write::put_item(partition.clone(), sort_key.clone(), changed, &old, &new);
                 if staged.batch.quorum.has_peers() {
                     // Other replicas receive the item's whole state. With only the new value, a

@@ -66,7 +66,8 @@ pub enum FailureReason {
     AboveMax,
 }
 
-/// What a writer needs in order to write the same item again without reading it.
+/// What a writer needs in order to write the same item again without reading it, and what its write
+/// has cost beyond the value that it brought.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct WrittenVersion {
     /// The context of a causality token. It covers the new value, and no value that the writer has
@@ -74,6 +75,9 @@ pub struct WrittenVersion {
     pub context: Context,
     /// The tag that the item has if the write is its only sibling.
     pub etag: ETag,
+    /// The bytes of stored values that were written again, because a row and its replication always
+    /// have the whole item. Of a batch's writes to one item, only the first reports them.
+    pub rewritten_bytes: u64,
 }
 
 /// The writes of one request to one shard. They are stored in one transaction.
@@ -169,6 +173,8 @@ impl ItemWrite {
     /// Like the token of a read, it covers the earlier dots of the writer id too, unless one of
     /// them is a value that survived the write. A surviving tombstone may be covered, because it
     /// holds nothing that could be lost.
+    ///
+    /// The caller fills in `rewritten_bytes`, once it has applied all writes to the item.
     pub fn item_version(&self, dot: Dot, item: &Item<'_>) -> WrittenVersion {
         let covers_unseen_value = item.siblings().any(|(other, value)| {
             other.writer == dot.writer && other.time < dot.time && value.bytes().is_some()
@@ -183,6 +189,7 @@ impl ItemWrite {
             return WrittenVersion {
                 context,
                 etag: item.etag(),
+                rewritten_bytes: 0,
             };
         }
         let mut alone = Item::empty();
@@ -190,6 +197,7 @@ impl ItemWrite {
         WrittenVersion {
             context,
             etag: alone.etag(),
+            rewritten_bytes: 0,
         }
     }
 

@@ -181,6 +181,7 @@ impl Applier {
                 let now = self.now.cluster;
                 let dot = write.apply(&mut new, &limits, now, |context, _| self.mint(context))?;
                 result.item_version = write.item_version(dot, &new);
+                result.item_version.rewritten_bytes = new.value_bytes_of(|other| other != dot);
                 result.expiry = last_expiry(&new);
                 news.insert(key.clone(), new.into_owned());
                 return Ok(result);
@@ -250,9 +251,14 @@ impl Applier {
         } else {
             self.shown(described)
         };
+        let is_rewritten = operation
+            .action
+            .as_ref()
+            .is_some_and(ItemAction::keeps_values);
         let item_version = WrittenVersion {
             context: shown.token_context(),
             etag: shown.etag(),
+            rewritten_bytes: shown.value_bytes_of(|_| is_rewritten),
         };
         Ok(OperationResult {
             item_version,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use troupe_harness::{
-    Client, Connection, Node, Request, Response, Signing, check_error, wait_for_status,
+    Client, Connection, Node, Request, Response, Signing, check_error, wait_for_status, wait_until,
 };
 
 const OWN: &str = "u/ann/a";
@@ -23,6 +23,38 @@ fn limit_key(tenants: &Tenants<'_>, limits: &Value) -> Response {
 /// A request that costs no bytes.
 fn probe(client: &Client, pk: &str) -> Response {
     client.call(client.request("HEAD", Some(pk), &[("sort_key", "sk")]))
+}
+
+/// The head of a poll, whose body is never sent. It gets 100, or 429 during a debt of bytes.
+fn probe_polls(client: &Client) -> Response {
+    let poll = client.poll_range_request(OWN, &json!({}));
+    let poll = client
+        .sign(poll.with("transfer-encoding", "chunked"))
+        .with("expect", "100-continue");
+    let mut connection = Connection::open(client.addr).unwrap();
+    connection.send(&poll.head()).unwrap();
+    connection.receive().unwrap()
+}
+
+/// Lowers the key's rate, writes to [`OWN`], and waits until the reader's watch has used it up.
+fn flood_watch(tenants: &Tenants<'_>, reader: &Client) {
+    let master = &tenants.master;
+    let stale = master.put("u/ann/b", "sk", None, "x").expect(204).token();
+    master.put("u/ann/b", "sk", None, "y").expect(204);
+    limit_key(tenants, &json!({ "bytesPerSecond": 1 })).expect(200);
+    master.put(OWN, "large", None, vec![1; 300_000]).expect(204);
+
+    // A watch leaves a byte to further polls, unless it has only one a second. So the key's own
+    // poll takes the other half of the rate.
+    let poll = master.poll_range_request("u/ann/empty", &json!({}));
+    let padded = format!("{{}}{}", " ".repeat(1000));
+    master.call(poll.with_body(padded)).expect(200);
+
+    // This poll costs no bytes.
+    let query = [("sort_key", "sk"), ("causality_token", &stale)];
+    wait_for_status("the watch uses the rate", 429, || {
+        reader.call(reader.request("HEAD", Some("u/ann/b"), &query))
+    });
 }
 
 #[test]
@@ -189,9 +221,7 @@ fn a_stream_follows_the_present_rate_of_its_key_and_loses_nothing() {
     let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
     let mut subscriber = ann.watch(&[("partitions", r#"["u/ann/a"]"#)]);
     subscriber.until("ready");
-    limit_key(&tenants, &json!({ "bytesPerSecond": 1 })).expect(200);
-    master.put(OWN, "large", None, vec![1; 300_000]).expect(204);
-    wait_for_status("the watch uses the rate", 429, || probe(&ann, OWN));
+    flood_watch(&tenants, &ann);
     limit_key(&tenants, &json!({ "bytesPerSecond": null })).expect(200);
     subscriber.until("item u/ann/a/large");
 
@@ -211,13 +241,41 @@ fn a_watch_does_not_fall_silent_during_a_debt() {
         &tenants.master,
         &json!({ "prefix": ANN, "bytesPerSecond": 4000 }),
     );
-    ann.put("u/ann/photos", "large", None, vec![1; 1_000_000])
-        .expect(204);
+    let poll = ann.poll_range_request("u/ann/empty", &json!({}));
+    ann.call(poll.with_body(format!("{{}}{}", " ".repeat(1_000_000))))
+        .expect(200);
 
     ann.watch(&[("partitions", r#"["u/ann/a"]"#)])
         .until("ready");
     // The debt has not ended meanwhile.
-    check_error(&ann.put(OWN, "refused", None, [0; 10_000]), 429, "SlowDown");
+    check_error(&probe_polls(&ann), 429, "SlowDown");
+}
+
+#[test]
+fn what_a_watch_brings_uses_up_no_rate_of_other_calls() {
+    let node = Node::dev();
+    let tenants = Tenants::new(&node);
+    let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
+    let mut page = ann.watch(&[("partitions", r#"["u/ann/a"]"#)]);
+    page.until("ready");
+
+    flood_watch(&tenants, &ann);
+    ann.put("u/ann/b", "own", None, [0; 6000]).expect(204);
+}
+
+#[test]
+fn what_a_poll_brings_uses_up_no_rate_of_other_calls() {
+    let node = Node::dev();
+    let master = node.client();
+    let token = master.put(OWN, "large", None, "x").expect(204).token();
+    master.put(OWN, "large", None, [0; 100_000]).expect(204);
+
+    let ann = delegate(&master, &json!({ "prefix": ANN, "bytesPerSecond": 1000 }));
+    ann.poll(OWN, "large", &token, "60").expect(200);
+    ann.put(OWN, "own", None, [0; 10_000]).expect(204);
+
+    let said = check_error(&probe_polls(&ann), 429, "SlowDown");
+    assert!(said.contains("2000 bytes a second for the polls"), "{said}");
 }
 
 #[test]
@@ -417,4 +475,124 @@ fn a_debtor_gets_small_answers_and_its_large_answer_waits_for_the_rate() {
             .sum::<usize>()
             > 600_000
     );
+}
+
+/// Stores an item and a job of 30 kB each in the partition `own`, and returns small requests that
+/// rewrite one of them.
+fn rewriting_requests(master: &Client, own: &str) -> Vec<(&'static str, Request)> {
+    let post = |call, body: Value| {
+        let request = master.request("POST", Some(own), &[(call, "")]);
+        request.with_body(body.to_string())
+    };
+    let batch = |item: Value| {
+        let request = master.request("POST", None, &[]);
+        request.with_body(json!([item]).to_string())
+    };
+
+    let stale = master.put(own, "large", None, "x").expect(204).token();
+    master.put(own, "large", None, [0; 30_000]).expect(204);
+    let enqueue = json!({ "ops": [{ "sk": "job", "enqueue": "AAAA".repeat(10_000) }] });
+    let enqueued = master.call(post("transact", enqueue)).expect(200).json();
+    let job = &enqueued["results"][0]["sk"];
+
+    let touch = json!({ "ops": [{ "sk": "large", "touch": true, "ttl": 9000 }] });
+    let requeue = json!({ "ops": [{ "sk": job, "requeue": true }] });
+    let sibling = json!({ "pk": own, "sk": "large", "v": "eA==" });
+    let conditional = json!([sibling, { "pk": own, "sk": "new", "v": "", "if": "absent" }]);
+    let delete = master.request("DELETE", Some(own), &[("sort_key", "large")]);
+    vec![
+        ("a touch", post("transact", touch.clone())),
+        (
+            "a touch in a pipeline",
+            master.pipeline_request(&[json!({ "pk": own, "transact": touch })]),
+        ),
+        ("a job that is given back", post("transact", requeue)),
+        ("a sibling", master.put_request(own, "large", None, "y")),
+        ("a sibling in a batch", batch(sibling)),
+        (
+            "a sibling in a batch with a condition",
+            master
+                .request("POST", None, &[])
+                .with_body(conditional.to_string()),
+        ),
+        (
+            "a deletion with a stale token",
+            delete.with("x-garage-causality-token", &stale),
+        ),
+    ]
+}
+
+#[test]
+fn a_small_write_pays_for_the_values_that_it_rewrites() {
+    let node = Node::dev();
+    let master = node.client();
+    for at in 0..rewriting_requests(&master, OWN).len() {
+        let own = format!("u/{at}/");
+        let (name, request) = rewriting_requests(&master, &own).swap_remove(at);
+        let user = delegate(&master, &json!({ "prefix": own, "bytesPerSecond": 1000 }));
+
+        let answer = user.call(request);
+        assert!((200..300).contains(&answer.status), "{name}");
+        let large = user.put(&own, "refused", None, [0; 5000]);
+        assert_eq!(large.status, 429, "{name}");
+    }
+}
+
+#[test]
+fn touches_that_were_admitted_together_are_all_answered_and_all_paid() {
+    let node = Node::dev();
+    let master = node.client();
+    master.put(OWN, "large", None, [0; 900_000]).expect(204);
+    let ann = delegate(&master, &json!({ "prefix": ANN, "bytesPerSecond": 5000 }));
+
+    let touch = json!({ "ops": [{ "sk": "large", "touch": true, "ttl": 9000 }] });
+    let entries = vec![json!({ "pk": OWN, "transact": touch }); 5];
+    let answer = ann.call(ann.pipeline_request(&entries)).expect(200);
+    assert_eq!(answer.text().matches("results").count(), 5);
+
+    // Each has rewritten the bytes of 180 seconds.
+    let refused = probe(&ann, OWN).expect(429);
+    let seconds: u64 = refused.header("retry-after").unwrap().parse().unwrap();
+    assert!(seconds > 4 * 180, "{seconds}");
+}
+
+#[test]
+fn a_write_that_replaces_or_deletes_a_large_value_pays_nothing_for_it() {
+    let node = Node::dev();
+    let master = node.client();
+    let ann = delegate(&master, &json!({ "prefix": ANN, "bytesPerSecond": 1000 }));
+    let token = |sk| master.put(OWN, sk, None, [0; 30_000]).expect(204).token();
+
+    ann.put(OWN, "a", Some(&token("a")), "x").expect(204);
+    ann.delete(OWN, "b", Some(&token("b"))).expect(204);
+    ann.put(OWN, "c", None, [0; 5000]).expect(204);
+}
+
+#[test]
+fn a_writer_that_hangs_up_pays_for_the_values_that_it_rewrites() {
+    let node = Node::dev();
+    let master = node.client();
+    master.put(OWN, "large", None, [0; 900_000]).expect(204);
+    let ann = delegate(&master, &json!({ "prefix": ANN, "bytesPerSecond": 100 }));
+    let touch = json!({ "ops": [{ "sk": "large", "touch": true, "ttl": 9000 }] });
+    let request = ann.request("POST", Some(OWN), &[("transact", "")]);
+    let request = request.with_body(touch.to_string());
+
+    // A request may be dropped before it has begun, and then rewrites nothing.
+    wait_until("the item is touched", || {
+        let item = master.get(OWN, "large").expect(200);
+        if item.header("x-troupe-expires").is_some() {
+            return Ok(());
+        }
+        drop(Connection::sending(node.addr, &ann.sign(request.clone())));
+        Err("it has no expiry".to_owned())
+    });
+
+    // The debt for the bodies alone would end within two seconds.
+    wait_until("the rewritten bytes are charged", || {
+        match probe(&ann, OWN).header("retry-after") {
+            Some(seconds) if seconds.parse::<u64>().unwrap() > 5 => Ok(()),
+            seconds => Err(format!("Retry-After is {seconds:?}")),
+        }
+    });
 }

@@ -230,6 +230,7 @@ fn the_bytes_of_answers_never_change() {
             time: 2,
         }),
         etag: ETag(5),
+        rewritten_bytes: 6,
     }];
     let written = WriteAnswer(Ok(Written {
         growth,
@@ -237,7 +238,7 @@ fn the_bytes_of_answers_never_change() {
     }));
     assert_eq!(
         hex::encode(written.encode()),
-        "00020306010101020500000000000000"
+        "0002030601010102050000000000000006"
     );
     let refusal = troupe_shard::WriteError::TooManyConcurrentValues { max: 9 };
     assert_eq!(hex::encode(WriteAnswer(Err(refusal)).encode()), "010009");

@@ -276,6 +276,16 @@ impl ItemOperation {
     }
 }
 
+impl ItemAction {
+    /// Whether what it writes may include values that are stored already.
+    pub fn keeps_values(&self) -> bool {
+        match self {
+            ItemAction::Insert(..) | ItemAction::Touch(_) | ItemAction::Requeue { .. } => true,
+            ItemAction::Set(_) | ItemAction::Add { .. } | ItemAction::Enqueue { .. } => false,
+        }
+    }
+}
+
 impl TakeKind {
     /// The keys among which a take chooses at `now`.
     pub fn range_at(&self, now: WallMs) -> KeyRange {

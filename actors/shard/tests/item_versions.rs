@@ -27,6 +27,33 @@ fn item_versions_come_in_the_order_of_the_client_and_only_on_request() {
     assert_eq!(times(false), []);
 }
 
+#[test]
+fn a_batch_reports_the_stored_siblings_of_an_item_once() {
+    let mut stored = Item::empty();
+    let dot = Dot {
+        writer: WriterId(99),
+        time: 1,
+    };
+    stored.write(dot, &Context::empty(), Value::Bytes(vec![0; 500].into()));
+
+    let rewritten = |context: &Context| {
+        let limits = ShardLimits::default();
+        let mut shard = ShardCore::open(index(), NODE, None, Epoch(1), limits, FENCE, [7; 32]);
+        let writes = [b"a", b"b"].map(|value| item_write("k", context, value));
+        let plan = WritePlan {
+            wants_item_versions: true,
+            ..sole_plan()
+        };
+        let item_versions = shard
+            .stage(NOW, &writes, plan, &mut |_| Ok(Some(stored.clone())))
+            .unwrap()
+            .take_item_versions();
+        [0, 1].map(|at| item_versions[at].rewritten_bytes)
+    };
+    assert_eq!(rewritten(&Context::empty()), [500, 0]);
+    assert_eq!(rewritten(&Context::of(dot)), [0, 0]);
+}
+
 proptest! {
     /// Each step is a client, the writer id that coordinates it, whether it reads first, and
     /// whether it deletes.

@@ -12,9 +12,9 @@ use super::k2v::rules::{check_serving, check_still_open};
 use super::limits::GRANT_CHECK_PAUSE;
 use super::sigv4::{Authenticated, SigV4Error};
 use crate::budget::{Payer, Share};
-use crate::call::Access;
+use crate::call::{Access, Call};
 use crate::edge::{Credential, Purpose, RequestHandle, ShareUsedUp};
-use crate::rate::Allowance;
+use crate::rate::{Allowance, Traffic};
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::StatusCode;
@@ -141,6 +141,7 @@ impl Requester {
             account: self.account(),
             key,
             user,
+            traffic: Traffic::Calls,
         }
     }
 
@@ -454,6 +455,19 @@ impl Grant {
 
     pub(super) fn allowance(&self) -> Allowance {
         self.terms.requester.allowance(self.terms.key_limits)
+    }
+
+    /// Like [`Grant::allowance`], for a call that may be a poll or a watch.
+    pub(super) fn allowance_for(&self, call: Call) -> Allowance {
+        let traffic = if call.is_poll() {
+            Traffic::Polls
+        } else {
+            Traffic::Calls
+        };
+        Allowance {
+            traffic,
+            ..self.allowance()
+        }
     }
 
     /// Waits until a revocation or a change of the control plane makes [`Grant::check`] fail.

@@ -14,6 +14,7 @@ mod preconditions;
 mod query;
 mod request_log;
 mod response_budget;
+mod rewrites;
 mod route;
 pub mod server;
 pub mod sigv4;

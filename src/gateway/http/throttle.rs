@@ -33,10 +33,11 @@ pub(super) fn admit(
     bytes: Option<u64>,
 ) -> Result<(), RateExceeded> {
     let usage = usage(grant, call, bytes);
+    let allowance = grant.allowance_for(call);
     if call == Call::Pipeline {
-        rates.check(&grant.allowance(), usage)
+        rates.check(&allowance, usage)
     } else {
-        rates.admit(&grant.allowance(), usage)
+        rates.admit(&allowance, usage)
     }
 }
 
@@ -133,16 +134,14 @@ impl Drop for UnpaidPipeline<'_> {
 pub(super) struct MeteredBody<'r, 'b> {
     pub(super) body: &'r mut UnreadBody<'b>,
     pub(super) rates: &'r RateLimiter,
-    pub(super) grant: &'r Grant,
+    pub(super) allowance: Allowance,
 }
 
 impl MeteredBody<'_, '_> {
     /// Charges what was read. Of large bodies that were admitted together, only the first passes.
     pub(super) fn charge(&mut self) -> Result<(), RateExceeded> {
-        self.rates.admit(
-            &self.grant.allowance(),
-            Usage::Body(self.body.take_unannounced()),
-        )
+        self.rates
+            .admit(&self.allowance, Usage::Body(self.body.take_unannounced()))
     }
 }
 
@@ -153,10 +152,11 @@ impl Drop for MeteredBody<'_, '_> {
     }
 }
 
-/// Charges the body of a response.
+/// Charges the body of a response. `request_bytes` include those that the request has rewritten.
 pub(super) fn send(
     rates: &Arc<RateLimiter>,
     grant: &Grant,
+    call: Call,
     control: &Control,
     request_bytes: u64,
     response: HttpResponse,
@@ -169,7 +169,7 @@ pub(super) fn send(
             Usage::Body(bytes)
         }
     };
-    let allowance = grant.allowance();
+    let allowance = grant.allowance_for(call);
     let admit = |bytes| {
         bytes <= allowance.body_bytes_max() as u64 && rates.admit(&allowance, usage(bytes)).is_ok()
     };
@@ -199,6 +199,7 @@ pub(super) fn send(
             unsent: Bytes::new(),
             rates,
             grant,
+            call,
             control,
         };
         BoxBody::new(BodyStream::new(try_unfold(
@@ -216,6 +217,7 @@ struct ThrottledStream {
     unsent: Bytes,
     rates: Arc<RateLimiter>,
     grant: Grant,
+    call: Call,
     control: Control,
 }
 
@@ -235,7 +237,7 @@ impl ThrottledStream {
         let mut waited = Duration::ZERO;
         loop {
             // The key's limits may change while the stream lasts.
-            let mut allowance = self.grant.allowance();
+            let mut allowance = self.grant.allowance_for(self.call);
             if let Some(key) = self.control.snapshot().key_by_id(self.grant.key()) {
                 allowance.key = key.limits;
             }

@@ -5,7 +5,7 @@ mod core;
 
 use self::core::RateCore;
 pub use self::core::RateExceeded;
-pub(crate) use self::core::{Allowance, Measure, Usage};
+pub(crate) use self::core::{Allowance, Measure, Traffic, Usage};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 use troupe_base::clock::monotonic_now;
@@ -35,7 +35,7 @@ impl RateLimiter {
         Ok(())
     }
 
-    /// Charges a [`Usage::Refused`].
+    /// Charges a [`Usage::Refused`] or a [`Usage::Rewritten`].
     pub(crate) fn charge(&self, allowance: &Allowance, usage: Usage) {
         let charged = self.admit(allowance, usage);
         debug_assert!(charged.is_ok(), "what is spent never waits");

@@ -16,6 +16,7 @@ use crate::http::grant::{Grant, Requester};
 use crate::http::k2v::pipeline::{PipelineEntry, alone_line, answer_line};
 use crate::http::k2v::{self, Admitted, Outcome, unbuffered_ok};
 use crate::http::limits::{PIPELINE_ENTRIES_MAX, PIPELINE_ENTRY_FRAME_BYTES};
+use crate::http::rewrites::RewriteMeter;
 use crate::http::sigv4::RequestHead;
 use crate::http::throttle;
 use crate::rate::{RateExceeded, Usage};
@@ -168,6 +169,8 @@ impl Gateway {
         // Beyond its rate, a lone response trickles, which keeps its client waiting. A line can
         // only be late, and that is reserved for the outcome of a write.
         let (response, body) = self.throttle(&trail, response).into_parts();
+        // A line may wait long, and further entries must not pass meanwhile as if nothing were owed.
+        drop(trail.rewrites.take());
         let body = body.try_into_bytes();
         let is_read = trail.grant.as_ref().map(Grant::access) == Some(Access::Read);
         if body.is_err() && is_read {
@@ -207,6 +210,7 @@ impl Gateway {
         let (routed, grant) = self.authorise(routed, length, requester, &control)?;
         throttle::admit(&self.rates, &grant, routed.call, length.bytes())?;
         trail.grant = Some(grant.clone());
+        trail.rewrites = RewriteMeter::of(&self.rates, &grant, routed.call);
 
         let admitted = Admitted {
             is_entry: true,

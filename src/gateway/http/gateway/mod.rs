@@ -31,6 +31,7 @@ use super::limits::{
 use super::query::Query;
 use super::request_log::{RequestInfo, RequestLog};
 use super::response_budget::{hold, uncounted_bytes};
+use super::rewrites::RewriteMeter;
 use super::route::{Target, route};
 use super::sigv4::{
     self, Authenticated, Authentication, BodyHash, PayloadCheck, RequestHead, SigV4Error, Unproven,
@@ -106,6 +107,8 @@ struct Trail {
     first_partition: OnceCell<Partition>,
     /// The memory of a large body stays reserved until the response is sent.
     share: Option<Share>,
+    /// Set for a write whose caller has a rate of bytes.
+    rewrites: Option<Rc<RewriteMeter>>,
 }
 
 impl Trail {
@@ -315,6 +318,7 @@ impl Gateway {
         trail.is_poll = call.is_poll();
         trail.grant = Some(grant.clone());
         trail.body_bytes = body.len() as u64;
+        trail.rewrites = RewriteMeter::of(&self.rates, &grant, call);
 
         let admitted = Admitted {
             is_body_open: signed.url_expires_s.is_some() && !is_body_signed,
@@ -349,6 +353,7 @@ impl Gateway {
             control,
             top: &self.log.top,
             rates: &self.rates,
+            rewrites: trail.rewrites.as_ref(),
             region: &self.verifier.region,
             first_partition: &trail.first_partition,
         }
@@ -399,13 +404,16 @@ impl Gateway {
     /// Charges a response to its rates, which may slow down that of an admitted call.
     fn throttle(&self, trail: &Trail, response: HttpResponse) -> HttpResponse {
         let control = &self.service.control;
-        let Some(grant) = &trail.grant else {
+        let (Some(grant), Some(call)) = (&trail.grant, trail.call) else {
             if let Some(requester) = &trail.requester {
                 throttle::send_refusal(&self.rates, requester, control, &response);
             }
             return response;
         };
-        throttle::send(&self.rates, grant, control, trail.body_bytes, response)
+
+        let rewritten = trail.rewrites.as_deref().map_or(0, RewriteMeter::bytes);
+        let written = trail.body_bytes.saturating_add(rewritten);
+        throttle::send(&self.rates, grant, call, control, written, response)
     }
 
     /// Answers the requests that need no signature.
@@ -505,7 +513,7 @@ impl Gateway {
                 let announced = BodyLength::Announced(length);
                 let (routed, grant) = self.authorise(routed, announced, requester, &control)?;
                 Ok(self.rates.check(
-                    &grant.allowance(),
+                    &grant.allowance_for(routed.call),
                     throttle::usage(&grant, routed.call, length),
                 )?)
             }
@@ -581,7 +589,7 @@ impl Gateway {
         let mut metered = MeteredBody {
             body,
             rates: &self.rates,
-            grant,
+            allowance: grant.allowance_for(call),
         };
         let body = metered
             .body

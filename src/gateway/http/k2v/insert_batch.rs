@@ -64,6 +64,8 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let grant = request.grant.clone();
     let layout = request.control.layout.clone();
     let wants_tokens = request.query.has_tokens;
+    let rewrites = request.rewrites.cloned();
+    let is_metered = rewrites.is_some();
     Outcome::later(async move {
         let admitted = replicas.admit(&parts).await?;
         let demand = || WriteDemand::of_writes(parts.iter().flat_map(|part| part.writes.iter()));
@@ -95,14 +97,21 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             let is_batch = running.is_some();
             let write = async move {
                 let _admitted = admitted;
-                let item_versions =
-                    outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?;
+                let outcomes = replicas
+                    .write_all(&layout, parts, wants_tokens || is_metered)
+                    .await;
+                if let Some(rewrites) = rewrites {
+                    // A part that was stored counts also if another one has failed.
+                    rewrites.count(outcomes.iter().flatten().flatten());
+                }
+
+                let item_versions = outcome_of_parts(outcomes)?;
                 if running.is_some_and(|batch| replicas.was_cut_off(&batch)) {
                     return Err(ApiError::BatchCutOff);
                 }
                 Ok(item_versions)
             };
-            if is_batch {
+            if is_batch || is_metered {
                 despite_hang_up(write)
                     .await
                     .ok_or(ApiError::PartlyWritten)?
@@ -156,7 +165,7 @@ fn serve_conditional(
             &mut body,
             transaction.operations().iter().zip(results),
             |out, (operation, result)| {
-                let WrittenVersion { context, etag } = result.item_version;
+                let WrittenVersion { context, etag, .. } = result.item_version;
                 out.push(b'{');
                 ItemVersion::seal(
                     transaction.partition.hash,
@@ -354,7 +363,7 @@ async fn versions(
         if at > 0 && at.is_multiple_of(PAGE_ITEMS_MAX) {
             tokio::task::yield_now().await;
         }
-        let (write, WrittenVersion { context, etag }) = by_shard.get_mut(shard)?.next()?;
+        let (write, WrittenVersion { context, etag, .. }) = by_shard.get_mut(shard)?.next()?;
         out.extend_from_slice(if at > 0 { b",{" } else { b"{" });
         ItemVersion::seal(
             write.partition.hash,
@@ -449,6 +458,7 @@ mod tests {
         let item_version = |_| WrittenVersion {
             context: Context::empty(),
             etag: Item::empty().etag(),
+            rewritten_bytes: 0,
         };
         let item_versions = [order.iter().map(item_version).collect::<Vec<_>>()];
         let tokens = TokenKey::new(&[1; 32]);

@@ -14,6 +14,7 @@ use crate::http::grant::Grant;
 use crate::http::limits::QUERIES_PER_REQUEST;
 use crate::http::query::Query;
 use crate::http::response_budget::ResponseBudget;
+use crate::http::rewrites::RewriteMeter;
 use crate::http::route::Target;
 use crate::http::sigv4::RequestHead;
 use crate::http::words::NON_MONOTONIC_HEADER;
@@ -26,6 +27,7 @@ use actix_web::{HttpResponse, HttpResponseBuilder};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use std::cell::OnceCell;
+use std::rc::Rc;
 use std::sync::Arc;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_base::job::Stop;
@@ -96,6 +98,8 @@ pub(crate) struct Admitted<'r> {
     /// Where its operations are counted.
     pub(crate) top: &'r Top,
     pub(crate) rates: &'r RateLimiter,
+    /// Where a write counts the stored values that it rewrites, if its caller has a rate of bytes.
+    pub(crate) rewrites: Option<&'r Rc<RewriteMeter>>,
     /// The first partition that was counted, for the log.
     pub(crate) first_partition: &'r OnceCell<Partition>,
 }
@@ -125,8 +129,8 @@ impl Outcome {
     }
 }
 
-/// Runs the write of a batch to its end, so that a hang-up neither tears it nor hides it from a
-/// backup's hold. `None` if the worker stops first.
+/// Runs a write to its end, so that a hang-up neither tears a batch, nor hides a write from a
+/// backup's hold or from its [`RewriteMeter`]. `None` if the worker stops first.
 pub(super) async fn despite_hang_up<T: 'static>(
     write: impl Future<Output = T> + 'static,
 ) -> Option<T> {
@@ -254,6 +258,7 @@ impl Service {
             control: self.control.clone(),
             grant: grant.clone(),
             memory: self.response_budget(request),
+            rewrites: request.rewrites.cloned(),
         }
     }
 
@@ -305,18 +310,29 @@ impl Service {
             value,
         }]);
         let caller = LimitedCaller::of(&request.grant, &self.control);
+        let rewrites = request.rewrites.cloned();
 
         Outcome::later(async move {
             let room =
                 quotas::reserve(caller, &replicas, || WriteDemand::of_writes(&*writes)).await?;
-            let written = replicas
-                .within(room.as_ref())
-                .write(&layout, shard, Arc::clone(&writes))
-                .await;
+            let replicas = replicas.within(room.as_ref());
+            let written = match rewrites {
+                None => replicas.write(&layout, shard, Arc::clone(&writes)).await,
+                Some(rewrites) => {
+                    let writes = Arc::clone(&writes);
+                    let write = async move {
+                        let written = replicas.write(&layout, shard, writes).await;
+                        written.inspect(|item_versions| rewrites.count(item_versions))
+                    };
+                    despite_hang_up(Box::pin(write))
+                        .await
+                        .unwrap_or(Err(WriteError::Unknown(UnknownCause::Stopping)))
+                }
+            };
             let item_versions = quotas::end_reservation(room, written.map_err(ApiError::from))?;
 
             // Only a faulty peer sends no item version.
-            let WrittenVersion { context, etag } = item_versions
+            let WrittenVersion { context, etag, .. } = item_versions
                 .first()
                 .ok_or(WriteError::Unknown(UnknownCause::Remote))?;
             let version = ItemVersion::seal(
@@ -378,7 +394,7 @@ impl Service {
             };
             match transactor.run(&mut transaction).await {
                 Ok((results, _)) => {
-                    let WrittenVersion { context, etag } = &results[0].item_version;
+                    let WrittenVersion { context, etag, .. } = &results[0].item_version;
                     Ok(version(context, *etag)
                         .response(StatusCode::NO_CONTENT)
                         .finish())

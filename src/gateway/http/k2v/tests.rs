@@ -234,6 +234,7 @@ impl Scene {
             region: "garage",
             top: &Top::default(),
             rates: &crate::rate::RateLimiter::new(),
+            rewrites: None,
             first_partition: &OnceCell::new(),
         };
         match serve(&self.service, &admitted).await.unwrap() {

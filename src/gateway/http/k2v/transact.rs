@@ -351,7 +351,7 @@ pub fn transact_answer(
             out.extend_from_slice(br#"{"sk":"#);
             push_string(out, sort_key.as_str());
             if shows_items {
-                let WrittenVersion { context, etag } = &result.item_version;
+                let WrittenVersion { context, etag, .. } = &result.item_version;
                 out.push(b',');
                 ItemVersion::seal(transaction.partition.hash, sort_key, context, *etag, tokens)
                     .push_fields(out);

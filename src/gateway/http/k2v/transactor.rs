@@ -4,6 +4,7 @@ use super::expiry::push_expiry;
 use super::item_version::ItemVersion;
 use super::quotas::{self, LimitedCaller};
 use super::rules::check_serving;
+use super::service::despite_hang_up;
 use crate::budget::Share;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
@@ -11,13 +12,16 @@ use crate::http::grant::Grant;
 use crate::http::json::{push_list, push_string};
 use crate::http::limits::RESULT_BYTES_ESTIMATE;
 use crate::http::response_budget::ResponseBudget;
+use crate::http::rewrites::RewriteMeter;
 use std::pin::pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_causality::{TokenKey, Value};
 use troupe_control::Control;
 use troupe_quorum::message::transaction::{
-    Idempotency, ItemAction, ItemOperation, OperationResult, TakeKind, Transaction, TransactionBody,
+    Idempotency, ItemAction, ItemOperation, OperationResult, RequestOutcome, TakeKind, Transaction,
+    TransactionBody,
 };
 use troupe_replication::Replicas;
 use troupe_replication::quota::WriteDemand;
@@ -29,6 +33,7 @@ pub(super) struct Transactor {
     pub(super) control: Control,
     pub(super) grant: Grant,
     pub(super) memory: ResponseBudget,
+    pub(super) rewrites: Option<Rc<RewriteMeter>>,
 }
 
 impl Transactor {
@@ -88,7 +93,7 @@ impl Transactor {
         check_serving(&self.control)?;
         self.grant.check(&self.control)?;
 
-        let outcome = self.replicas.transact(Arc::clone(transaction));
+        let outcome = self.transact(transaction);
         let outcome = match &mut batch {
             Some(batch) => batch.decide(transaction, pin!(outcome)).await,
             None => outcome.await,
@@ -103,6 +108,25 @@ impl Transactor {
             Err(error) if error.is_certainly_not_stored() => Err(error.into()),
             Err(error) => Err(ApiError::TransactionUnknown(error)),
         }
+    }
+
+    /// Asks the leader, and counts what it has rewritten.
+    async fn transact(&self, transaction: &Arc<Transaction>) -> RequestOutcome {
+        let transaction = Arc::clone(transaction);
+        let rewrites = match &self.rewrites {
+            Some(rewrites) if may_rewrite(&transaction) => Rc::clone(rewrites),
+            Some(_) | None => return self.replicas.transact(transaction).await,
+        };
+
+        let replicas = self.replicas.clone();
+        let outcome = async move {
+            let results = replicas.transact(transaction).await?;
+            rewrites.count(results.iter().map(|result| &result.item_version));
+            Ok(results)
+        };
+        despite_hang_up(Box::pin(outcome))
+            .await
+            .unwrap_or(Err(WriteError::Unknown(UnknownCause::Stopping)))
     }
 }
 
@@ -202,6 +226,17 @@ fn is_batch(transaction: &Transaction) -> bool {
             let has_second_action = actions.next().is_some();
             is_requeue || has_second_action
         }
+        TransactionBody::Take(query) => matches!(query.kind, TakeKind::Lease { .. }),
+    }
+}
+
+/// Whether it may write values that it does not bring.
+fn may_rewrite(transaction: &Transaction) -> bool {
+    match &transaction.body {
+        TransactionBody::Operations(operations) => operations
+            .iter()
+            .filter_map(|operation| operation.action.as_ref())
+            .any(ItemAction::keeps_values),
         TransactionBody::Take(query) => matches!(query.kind, TakeKind::Lease { .. }),
     }
 }

@@ -103,7 +103,7 @@ impl LeakyBucket {
             return Duration::ZERO;
         }
 
-        let debt = self.debt_max().min(u128::from(amount) * UNIT);
+        let debt = self.debt_of(DEBT_S_MAX).min(u128::from(amount) * UNIT);
         let low = self.virtual_time + debt / SIMILAR_FACTOR;
         let high = self.virtual_time + debt * SIMILAR_FACTOR;
         let last = self
@@ -115,10 +115,11 @@ impl LeakyBucket {
         })
     }
 
-    pub(super) fn charge(&mut self, account: Account, amount: u64) {
+    /// Forgives what would take the debt beyond `debt_s_max` seconds of the rate.
+    pub(super) fn charge(&mut self, account: Account, amount: u64, debt_s_max: u64) {
         // A debt from a higher rate may exceed the maximum. It stays, or credentials with a low
         // rate could erase it.
-        let debt_max = self.debt_max();
+        let debt_max = self.debt_of(debt_s_max);
         let added = |owed: u128| debt_max.saturating_sub(owed).min(u128::from(amount) * UNIT);
         if !account.is_user() {
             self.own_debt += added(self.own_debt);
@@ -146,8 +147,9 @@ impl LeakyBucket {
         self.per_second.get().into()
     }
 
-    fn debt_max(&self) -> u128 {
-        self.rate() * u128::from(DEBT_S_MAX) * UNIT
+    /// The debt that the whole rate pays off in `seconds`.
+    fn debt_of(&self, seconds: u64) -> u128 {
+        self.rate() * u128::from(seconds) * UNIT
     }
 
     /// A user in debt gets the rate divided by this.

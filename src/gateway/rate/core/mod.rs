@@ -17,6 +17,19 @@ pub(crate) enum Measure {
     /// The bytes of small bodies that passed although their account had to wait. They count as
     /// `Bytes` too.
     Reserve,
+    /// The bytes that an account rewrites while it is in debt. They count as `Bytes` too. They have
+    /// the reserve's rate, and close it to requests but not to the answers of admitted calls.
+    Rewrites,
+}
+
+/// An account has separate debts for each of these.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Traffic {
+    /// Reads and writes, whose number and size the caller chooses.
+    Calls,
+    /// Polls and watches. Whoever writes decides how much they carry, so they must not use up the
+    /// rates of the caller's other calls.
+    Polls,
 }
 
 /// What a caller wants to use.
@@ -34,6 +47,8 @@ pub(crate) enum Usage {
     Chunk { bytes: u64, headroom: u64 },
     /// What a refused call has used without having been admitted. It is spent, so it never waits.
     Refused { requests: u64, bytes: u64 },
+    /// The bytes of stored values that a write has rewritten. They are spent too.
+    Rewritten(u64),
 }
 
 /// What an admitted usage is charged.
@@ -46,24 +61,26 @@ pub(crate) struct Allowance {
     pub(crate) key: Limits,
     /// Those of its temporary credentials.
     pub(crate) user: Limits,
+    pub(crate) traffic: Traffic,
 }
 
 /// A caller has to wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "the limit of {per_second} {} a second for {} is reached: nothing was done, try again in {} s",
-    self.unit(), self.holder(), self.retry_after_s()
+    "the limit of {per_second} {} a second for {}{} is reached: nothing was done, try again in {} s",
+    self.unit(), self.calls(), self.holder(), self.retry_after_s()
 )]
 pub struct RateExceeded {
     pub(crate) wait: Duration,
     per_second: NonZeroU64,
     measure: Measure,
+    traffic: Traffic,
     is_of_user: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct RateCore {
-    buckets: BTreeMap<(Account, Measure), LeakyBucket>,
+    buckets: BTreeMap<(Account, Traffic, Measure), LeakyBucket>,
     /// The number of buckets that starts the next sweep.
     sweep_at: usize,
 }
@@ -80,11 +97,15 @@ impl Allowance {
         let (key, user) = match measure {
             Measure::Requests => (self.key.requests_per_second, self.user.requests_per_second),
             Measure::Bytes => (self.key.bytes_per_second, self.user.bytes_per_second),
-            Measure::Reserve => (reserve(self.key), reserve(self.user)),
+            Measure::Reserve | Measure::Rewrites => (reserve(self.key), reserve(self.user)),
+        };
+        let factor = match self.traffic {
+            Traffic::Calls => NonZeroU64::MIN,
+            Traffic::Polls => POLLS_FACTOR,
         };
         [(self.account.key(), key), (self.account, user)]
             .into_iter()
-            .filter_map(|(owner, rate)| Some((owner, rate?)))
+            .filter_map(move |(owner, rate)| Some((owner, rate?.saturating_mul(factor))))
     }
 
     /// Whether any rate applies to `usage`.
@@ -95,9 +116,10 @@ impl Allowance {
                 has(Measure::Requests) || has(Measure::Bytes)
             }
             Usage::Queries(requests) => requests > 0 && has(Measure::Requests),
-            Usage::Admitted(bytes) | Usage::Body(bytes) | Usage::Chunk { bytes, .. } => {
-                bytes > 0 && has(Measure::Bytes)
-            }
+            Usage::Admitted(bytes)
+            | Usage::Body(bytes)
+            | Usage::Chunk { bytes, .. }
+            | Usage::Rewritten(bytes) => bytes > 0 && has(Measure::Bytes),
         }
     }
 
@@ -147,7 +169,14 @@ impl RateExceeded {
     fn unit(&self) -> &'static str {
         match self.measure {
             Measure::Requests => "requests",
-            Measure::Bytes | Measure::Reserve => "bytes",
+            Measure::Bytes | Measure::Reserve | Measure::Rewrites => "bytes",
+        }
+    }
+
+    fn calls(&self) -> &'static str {
+        match self.traffic {
+            Traffic::Calls => "",
+            Traffic::Polls => "the polls and watches of ",
         }
     }
 
@@ -163,7 +192,7 @@ impl RateExceeded {
 impl RateCore {
     /// Charges `usage`, or nothing if the account has to wait. A debt beyond [`DEBT_S_MAX`] is
     /// forgiven, so the caller bounds a usage by [`Allowance::body_bytes_max`] and
-    /// [`Allowance::batch_requests_max`].
+    /// [`Allowance::batch_requests_max`]. What is rewritten has [`REWRITE_DEBT_S_MAX`] instead.
     pub(super) fn admit(
         &mut self,
         now: Duration,
@@ -172,8 +201,12 @@ impl RateCore {
     ) -> Result<(), RateExceeded> {
         for (measure, amount) in self.check(now, allowance, usage)? {
             for (owner, per_second) in allowance.rates(measure).filter(|_| amount > 0) {
-                self.bucket(now, (owner, measure), per_second)
-                    .charge(allowance.debtor(owner), amount);
+                let debt_s_max = match usage {
+                    Usage::Rewritten(_) if owner == allowance.account => REWRITE_DEBT_S_MAX,
+                    _ => DEBT_S_MAX,
+                };
+                self.bucket(now, (owner, allowance.traffic, measure), per_second)
+                    .charge(allowance.debtor(owner), amount, debt_s_max);
             }
         }
         Ok(())
@@ -213,6 +246,15 @@ impl RateCore {
                     (Measure::Reserve, if is_in_debt { bytes } else { 0 }),
                 ]);
             }
+            Usage::Rewritten(bytes) => {
+                // A write that passes a debt as a small request may rewrite megabytes.
+                let is_in_debt = wait(Measure::Bytes, 0, Some(0)).is_some();
+                return Ok([
+                    (Measure::Requests, 0),
+                    (Measure::Bytes, bytes),
+                    (Measure::Rewrites, if is_in_debt { bytes } else { 0 }),
+                ]);
+            }
             Usage::Admitted(bytes) => (None, bytes, None),
             Usage::Body(bytes) => (None, bytes, Some(0)),
             Usage::Chunk { bytes, headroom } => (None, bytes, Some(headroom)),
@@ -226,8 +268,14 @@ impl RateCore {
             && allowance.is_small(bytes)
         {
             reserved = bytes.max(SMALL_BYTES_MIN);
-            for_bytes = wait(Measure::Reserve, reserved, Some(0)).map(|reserve| RateExceeded {
-                wait: reserve.wait.min(exceeded.wait),
+            let for_rewrites = calls.and_then(|_| wait(Measure::Rewrites, 0, Some(0)));
+            let for_reserve = wait(Measure::Reserve, reserved, Some(0))
+                .into_iter()
+                .chain(for_rewrites)
+                .map(|reserve| reserve.wait)
+                .max();
+            for_bytes = for_reserve.map(|wait| RateExceeded {
+                wait: wait.min(exceeded.wait),
                 ..exceeded
             });
         }
@@ -260,7 +308,7 @@ impl RateCore {
         headroom: Option<u64>,
     ) -> Option<RateExceeded> {
         let waits = allowance.rates(measure).map(|(owner, per_second)| {
-            let bucket = self.bucket(now, (owner, measure), per_second);
+            let bucket = self.bucket(now, (owner, allowance.traffic, measure), per_second);
             let debtor = allowance.debtor(owner);
             let own = headroom.map_or(Duration::ZERO, |headroom| bucket.wait(debtor, headroom));
             let wait = own.max(bucket.wait_for_similar(debtor, bytes));
@@ -268,6 +316,7 @@ impl RateCore {
                 wait,
                 per_second,
                 measure,
+                traffic: allowance.traffic,
                 is_of_user: owner.is_user(),
             }
         });
@@ -279,7 +328,7 @@ impl RateCore {
     fn bucket(
         &mut self,
         now: Duration,
-        name: (Account, Measure),
+        name: (Account, Traffic, Measure),
         per_second: NonZeroU64,
     ) -> &mut LeakyBucket {
         if self.buckets.len() >= self.sweep_at && !self.buckets.contains_key(&name) {
@@ -335,6 +384,16 @@ const BURST: Duration = Duration::from_secs(1);
 /// it, also after the credentials that made it are revoked. A larger body gets 413, a larger batch
 /// of queries 400, and a larger response is slowed down.
 const DEBT_S_MAX: u64 = 30;
+
+/// The largest debt for rewritten values. Their size is known only afterwards, so writes that were
+/// admitted together all run. With [`DEBT_S_MAX`], a caller could repeat such a burst twice a minute.
+/// A user's debt with its key stays short, because it takes a share of that rate from other users.
+const REWRITE_DEBT_S_MAX: u64 = 3600;
+
+/// Polls and watches get this multiple of a rate. With base64, which adds a third, and the reserve,
+/// which adds a quarter, a writer causes events of 1.67 times its rate. So a watch keeps up with one
+/// writer who floods at the same rate as its reader has.
+const POLLS_FACTOR: NonZeroU64 = NonZeroU64::new(2).expect("it is not zero");
 
 /// A body that no rate makes too large, because a value cannot be split. A batch with a value of
 /// the default maximum size fits.

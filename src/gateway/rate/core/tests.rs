@@ -21,6 +21,7 @@ fn caller(user: u64, of_key: Rates, of_user: Rates) -> Allowance {
         account,
         key: limits(of_key),
         user: limits(of_user),
+        traffic: Traffic::Calls,
     }
 }
 
@@ -70,6 +71,112 @@ fn a_request_beyond_a_seconds_bytes_passes_and_only_its_sender_waits() {
         [19_000, 20_000].map(|ms| send(core, ms, &ann, 300)),
         [Err(1), Ok(())]
     );
+}
+
+#[test]
+fn polls_have_twice_the_rates_and_debts_of_their_own() {
+    for calls in [
+        caller(0, (5, 1000), (0, 0)),
+        caller(1, (5, 1000), (0, 0)),
+        caller(1, (0, 0), (5, 1000)),
+    ] {
+        let polls = Allowance {
+            traffic: Traffic::Polls,
+            ..calls
+        };
+        let core = &mut RateCore::default();
+        let mut burst = |caller| (0..99).filter(|_| send(core, 0, caller, 0).is_ok()).count();
+        assert_eq!([&polls, &calls].map(&mut burst), [10, 5]);
+
+        assert_eq!(send(core, 1000, &polls, 20_000), Ok(()));
+        assert_eq!(send(core, 1000, &polls, 5000), Err(10));
+        assert_eq!(send(core, 1000, &calls, 5000), Ok(()));
+    }
+}
+
+/// A caller sends `together` writes of 100 bytes whenever it may, each of which rewrites `bytes`.
+/// Returns the milliseconds at which they ran.
+fn flood(writer: &Allowance, together: usize, bytes: u64, seconds: u64) -> Vec<u64> {
+    let core = &mut RateCore::default();
+    let mut writes = Vec::new();
+    for ms in (0..seconds * 1000).step_by(100) {
+        let admitted = (0..together).take_while(|_| send(core, ms, writer, 100).is_ok());
+        for _ in 0..admitted.count() {
+            let now = Duration::from_millis(ms);
+            core.admit(now, writer, Usage::Rewritten(bytes)).unwrap();
+            writes.push(ms);
+        }
+    }
+    writes
+}
+
+#[test]
+fn small_writes_that_rewrite_much_stay_within_the_rate_also_in_bursts() {
+    const RATE: u64 = 1_000_000;
+    const SECONDS: u64 = 2000;
+    for writer in [caller(0, (0, RATE), (0, 0)), caller(1, (0, 0), (0, RATE))] {
+        for (together, bytes) in [
+            (1, 200_000),
+            (1, 1_800_000),
+            (1, 90_000_000),
+            (200, 900_000),
+        ] {
+            let rewritten = flood(&writer, together, bytes, SECONDS).len() as u64 * bytes;
+
+            // The last two bursts, one within the rate and one from the reserve, are not paid yet.
+            let unpaid = 2 * together as u64 * bytes;
+            let paid = RATE * SECONDS;
+            assert!(
+                (paid * 9 / 10..=paid + RATE + unpaid).contains(&rewritten),
+                "{together} of {bytes}: {rewritten}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_rewrite_during_a_debt_holds_up_small_requests_but_no_small_answer() {
+    let core = &mut RateCore::default();
+    let bob = caller(1, (0, 0), (0, 100_000));
+    let rewritten = Usage::Rewritten(1_000_000);
+    core.admit(Duration::ZERO, &bob, rewritten).unwrap();
+    assert_eq!(send(core, 0, &bob, 0), Ok(()));
+
+    core.admit(Duration::ZERO, &bob, rewritten).unwrap();
+    assert_eq!(send(core, 0, &bob, 0), Err(20));
+    assert_eq!(core.admit(Duration::ZERO, &bob, Usage::Body(300)), Ok(()));
+}
+
+#[test]
+fn a_users_long_debt_for_rewrites_takes_no_long_share_of_its_key() {
+    let core = &mut RateCore::default();
+    let bob = caller(1, (0, 10_000), (0, 10_000));
+    let rewritten = Usage::Rewritten(10_000_000);
+    core.admit(Duration::ZERO, &bob, rewritten).unwrap();
+    assert_eq!(send(core, 30_000, &bob, 5000), Err(970));
+
+    let with_only_the_keys_rate = caller(1, (0, 10_000), (0, 0));
+    assert_eq!(send(core, 30_000, &with_only_the_keys_rate, 5000), Ok(()));
+}
+
+#[test]
+fn a_watch_keeps_up_with_a_writer_who_floods_at_the_rate_of_its_reader() {
+    const BYTES: u64 = 1_800_000;
+    let [bob, ann] = [1, 2].map(|user| caller(user, (0, 0), (0, 1_000_000)));
+    let watch = Allowance {
+        traffic: Traffic::Polls,
+        ..ann
+    };
+
+    let core = &mut RateCore::default();
+    let mut ms = 0;
+    for written_ms in flood(&bob, 1, BYTES, 600) {
+        ms = written_ms.max(ms);
+        while send(core, ms, &watch, BYTES * 4 / 3).is_err() {
+            ms += 10;
+        }
+        assert!(ms - written_ms < 1000, "{written_ms} is sent at {ms}");
+    }
 }
 
 #[test]
@@ -292,7 +399,8 @@ fn a_sweep_drops_paid_buckets_and_forgives_only_the_debts_of_users() {
         (core.buckets.len(), core.sweep_at),
         (1 + DEBTORS_MAX / 2, 1 + DEBTORS_MAX)
     );
-    assert!(core.buckets.contains_key(&(KEY, Measure::Bytes)));
+    let of_key = (KEY, Traffic::Calls, Measure::Bytes);
+    assert!(core.buckets.contains_key(&of_key));
 
     core.sweep_at = 0;
     send(core, 9_000, &caller(0, (0, 1000), (0, 0)), 0).unwrap();
