@@ -68,13 +68,14 @@ pub enum QuotaExceeded {
     /// The quota of the bucket or the key, as a user sees it.
     #[error(
         "a quota that these credentials share with others has too little room, nothing was stored: have it raised, or \
-         delete values"
+         delete values. If tombstones have filled it, deleting does not help"
     )]
     Common,
     /// Too many deleted items.
     #[error(
-        "{}, nothing was stored: have the quota raised, or wait. Deleted items and moved jobs leave tombstones, which are \
-         collected after a day by default", .0.describe("bytes of tombstones")
+        "{}, nothing was stored. Deleted items and moved jobs leave tombstones, which are collected after a day by \
+         default. To write at once, have {} raised well above the bytes of these tombstones: their allowance is at \
+         least that large", .0.describe("bytes of tombstones"), .0.owner.setting()
     )]
     Tombstones(QuotaLimit),
 }
@@ -188,6 +189,17 @@ impl Quota {
                 .tombstone_bytes
                 .map(|limit| change(limit, amounts.tombstone_bytes)),
             outcomes: self.outcomes,
+        }
+    }
+}
+
+impl QuotaOwner {
+    /// What sets its limit of bytes.
+    fn setting(self) -> &'static str {
+        match self {
+            QuotaOwner::Bucket => "the bucket's --max-size",
+            QuotaOwner::Key => "the key's --stored-bytes",
+            QuotaOwner::User | QuotaOwner::UserShare => "storedBytes of these credentials",
         }
     }
 }

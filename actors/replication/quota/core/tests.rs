@@ -208,6 +208,43 @@ fn the_tombstones_of_greedy_users_leave_each_newcomer_its_own_limit() {
 }
 
 #[test]
+fn a_prefix_that_is_full_of_tombstones_has_room_with_the_limit_that_its_refusal_names() {
+    let tombstones = |tombstone_bytes| Growth {
+        tombstone_bytes,
+        ..Growth::default()
+    };
+    let mut full = ScopeUsage::default();
+    let count = ScopeCount {
+        stored: tombstones(128 << 20),
+        ..ScopeCount::default()
+    };
+    full.end_count(0, count);
+    let usage = PerScope {
+        key: full,
+        user: full,
+        bucket: ScopeUsage::default(),
+    };
+
+    for key in [None, Some((QuotaScope::default(), 50 << 20))] {
+        let write = |stored_bytes| {
+            let caller = CallerQuotas {
+                bucket: BucketId(Default::default()),
+                key: key.clone(),
+                user: Some((QuotaScope::default(), Some(stored_bytes))),
+                has_neighbours: true,
+            };
+            let quotas = caller.quotas(Quota::default(), usage, 1, u64::MAX);
+            quotas.combined().check(tombstones(100))
+        };
+
+        let refusal = write(20_000_000).unwrap_err().for_user().to_string();
+        let remedy = "have storedBytes of these credentials raised well above";
+        assert!(refusal.contains(remedy), "{refusal}");
+        assert_eq!(write(300_000_000), Ok(()));
+    }
+}
+
+#[test]
 fn the_writes_in_flight_of_other_users_count_against_the_bucket() {
     let room = |max| {
         of_user("u/", max, 1, [bytes(0), bytes(4000)])
