@@ -1,29 +1,34 @@
 # Alerts for Prometheus. What each means and what to do: docs/reference/metrics.md, "Alerts".
+# Each cluster needs a job of its own. Every rule goes by that label, so a healthy cluster hides no other's trouble.
 groups:
   - name: troupe
     rules:
       - alert: TroupeDown
-        # The other rules need a node that reports.
-        expr: absent(troupe_shards_ok unless on (instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0))
+        # The other rules need a node that reports. A dead cluster reports nothing, so its job is known by its name, or by
+        # its metrics of the last day. The last line covers a Prometheus that knows no such job.
+        expr: |
+          (count by (job) (up{job=~"troupe.*"}) or count by (job) (count_over_time(troupe_shards_ok[1d])))
+            unless on (job) (troupe_shards_ok unless on (job, instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0))
+          or on () absent(troupe_shards_ok unless on (job, instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0))
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: No node with a role answers Prometheus
       - alert: TroupeUnavailable
         # Ignore nodes that were removed or have not joined yet: they see no cluster.
-        expr: min(cluster_available unless on (instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0)) == 0
+        expr: min by (job) (cluster_available unless on (job, instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0)) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: Some shards have no quorum, as seen by at least one node
       - alert: TroupeCritical
-        expr: max by (finding) (troupe_findings{severity="critical", finding!="not_served"}) > 0
+        expr: max by (job, finding) (troupe_findings{severity="critical", finding!="not_served"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.finding }}: troupe alarms says what to do"
       - alert: TroupeWarning
-        expr: max by (finding) (troupe_findings{severity="warning", finding!~"node_away|data_loss|disk_low|certificate_expires|clock_off|key_expires|snapshot_failed|backup_late|garage_late|quota_low"}) > 0
+        expr: max by (job, finding) (troupe_findings{severity="warning", finding!~"node_away|data_loss|disk_low|certificate_expires|clock_off|key_expires|snapshot_failed|backup_late|garage_late|quota_low"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -35,7 +40,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
       - alert: TroupeQuotaLow
-        expr: max(troupe_findings{finding="quota_low"}) > 0
+        expr: max by (job) (troupe_findings{finding="quota_low"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -47,13 +52,13 @@ groups:
         annotations:
           summary: "The automatic snapshots of {{ $labels.instance }} fail"
       - alert: TroupeBackupLate
-        expr: max(troupe_findings{finding="backup_late"}) > 0
+        expr: max by (job) (troupe_findings{finding="backup_late"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The continuous backup is behind
       - alert: TroupeGarageLate
-        expr: max(troupe_findings{finding="garage_late"}) > 0
+        expr: max by (job) (troupe_findings{finding="garage_late"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -65,25 +70,25 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires soon"
       - alert: TroupeClockSkew
-        expr: max(troupe_findings{finding="clock_off"}) > 0
+        expr: max by (job) (troupe_findings{finding="clock_off"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The clocks of nodes differ: troupe alarms names them"
       - alert: TroupeKeyExpires
-        expr: max(troupe_findings{finding="key_expires"}) > 0
+        expr: max by (job) (troupe_findings{finding="key_expires"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Access keys or admin tokens expire soon: troupe alarms names them"
       - alert: TroupeNodeAway
-        expr: max(cluster_storage_nodes - cluster_storage_nodes_ok) > 0
+        expr: max by (job) (cluster_storage_nodes - cluster_storage_nodes_ok) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} storage nodes are down: another failure may make shards unavailable"
       - alert: TroupeQuorumFailures
-        expr: sum by (instance) (rate(troupe_quorum_failures_total[5m])) > 0
+        expr: sum by (job, instance) (rate(troupe_quorum_failures_total[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -91,8 +96,8 @@ groups:
       # The entries of a pipeline are counted as calls, so its own 200 would dilute their errors.
       - alert: TroupeErrors
         expr: |
-          sum by (instance) (rate(api_k2v_error_counter{status_code=~"5.."}[5m]))
-            / sum by (instance) (rate(api_k2v_request_counter{api_endpoint!="Pipeline"}[5m])) > 0.01
+          sum by (job, instance) (rate(api_k2v_error_counter{status_code=~"5.."}[5m]))
+            / sum by (job, instance) (rate(api_k2v_request_counter{api_endpoint!="Pipeline"}[5m])) > 0.01
         for: 5m
         labels: {severity: warning}
         annotations:

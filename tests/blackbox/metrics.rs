@@ -68,6 +68,38 @@ fn every_metric_that_the_dashboard_and_the_alerts_name_exists() {
 }
 
 #[test]
+fn every_metric_of_the_dashboard_is_that_of_the_chosen_cluster() {
+    let dashboard: Value = serde_json::from_str(&file("deploy/grafana/troupe.json")).unwrap();
+    let variables = dashboard["templating"]["list"].as_array().unwrap();
+    assert!(variables.iter().any(|variable| variable["name"] == "job"));
+
+    for panel in dashboard["panels"].as_array().unwrap() {
+        for target in panel["targets"].as_array().unwrap() {
+            let expression = target["expr"].as_str().unwrap();
+            // A metric that has the selector no longer looks like one.
+            let rest = named(expression)
+                .iter()
+                .fold(expression.to_owned(), |rest, name| {
+                    rest.replace(&format!(r#"{name}{{job="$job""#), "")
+                });
+            let is_label = |name: &String| LABELS.contains(&name.as_str());
+            assert!(named(&rest).iter().all(is_label), "{expression}");
+        }
+    }
+}
+
+#[test]
+fn every_alert_is_tested_beside_a_healthy_cluster() {
+    let tests = file("tests/deploy/prometheus/two_clusters.yml");
+    for line in file("deploy/prometheus/alerts.yml").lines() {
+        if let Some(alert) = line.trim().strip_prefix("- alert: ") {
+            let expected = format!(r#"alertname="{alert}",job="troupe""#);
+            assert!(tests.contains(&expected), "{alert}");
+        }
+    }
+}
+
+#[test]
 fn the_operators_guide_says_of_every_alert_what_to_do() {
     let rules = file("deploy/prometheus/alerts.yml");
     let guide = file("docs/reference/metrics.md");

@@ -20,7 +20,7 @@ def panels(of):
 
 
 def has_data(server, query):
-    query = query.replace("$__rate_interval", "30s")
+    query = query.replace("$__rate_interval", "30s").replace("$job", "troupe")
     with urlopen(f"{server}/api/v1/query?{urlencode({'query': query})}") as answer:
         return bool(json.load(answer)["data"]["result"])
 

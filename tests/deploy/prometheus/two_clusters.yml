@@ -1,0 +1,145 @@
+# promtool test rules tests/deploy/prometheus/two_clusters.yml
+# Each test lists all alerts that fire, so none fires for the healthy cluster. Its nodes have the same names as the other's.
+rule_files: [../../../deploy/prometheus/alerts.yml]
+tests:
+  - name: everything is wrong in one cluster, and the other is larger and busier
+    interval: 1m
+    input_series:
+      - {series: 'up{job="troupe",instance="a"}', values: 1x70}
+      - {series: 'troupe_shards_ok{job="troupe",instance="a"}', values: 0x70}
+      - {series: 'cluster_available{job="troupe",instance="a"}', values: 0x70}
+      - {series: 'cluster_storage_nodes{job="troupe",instance="a"}', values: 3x70}
+      - {series: 'cluster_storage_nodes_ok{job="troupe",instance="a"}', values: 1x70}
+      - {series: 'troupe_quorum_failures_total{job="troupe",instance="a"}', values: 0+1x70}
+      - {series: 'api_k2v_error_counter{job="troupe",instance="a",status_code="503"}', values: 0+5x70}
+      - {series: 'api_k2v_request_counter{job="troupe",instance="a",api_endpoint="ReadItem"}', values: 0+100x70}
+      - {series: 'troupe_store_used_bytes{job="troupe",instance="a"}', values: 90x70}
+      - {series: 'troupe_store_map_bytes{job="troupe",instance="a"}', values: 100x70}
+      - {series: 'troupe_journal_bytes{job="troupe",instance="a"}', values: 60x70}
+      - {series: 'troupe_journal_max_bytes{job="troupe",instance="a"}', values: 100x70}
+      - {series: 'troupe_anti_entropy_failures_total{job="troupe",instance="a"}', values: 0+2x70}
+      - {series: 'troupe_anti_entropy_oldest_seconds{job="troupe",instance="a"}', values: 4000x70}
+      - {series: 'troupe_shards_recovering{job="troupe",instance="a"}', values: 9x70}
+      - {series: 'troupe_findings{job="troupe",instance="a",finding="disk_stuck",severity="critical"}', values: 1x70}
+      - {series: 'troupe_findings{job="troupe",instance="a",finding="link_broken",severity="warning"}', values: 1x70}
+      - {series: 'troupe_findings{job="troupe",instance="a",finding="disk_low",severity="warning"}', values: 1x70}
+      - {series: 'troupe_findings{job="troupe",instance="a",finding="quota_low",severity="warning"}', values: 1x70}
+      - {series: 'troupe_findings{job="troupe",instance="a",finding="snapshot_failed",severity="warning"}', values: 1x70}
+      - {series: 'troupe_findings{job="troupe",instance="a",finding="backup_late",severity="warning"}', values: 1x70}
+      - {series: 'troupe_findings{job="troupe",instance="a",finding="garage_late",severity="warning"}', values: 1x70}
+      - {series: 'troupe_findings{job="troupe",instance="a",finding="certificate_expires",severity="warning"}', values: 1x70}
+      - {series: 'troupe_findings{job="troupe",instance="a",finding="clock_off",severity="warning"}', values: 1x70}
+      - {series: 'troupe_findings{job="troupe",instance="a",finding="key_expires",severity="warning"}', values: 1x70}
+      - {series: 'up{job="troupe-staging",instance="a"}', values: 1x70}
+      - {series: 'troupe_shards_ok{job="troupe-staging",instance="b"}', values: 1024x70}
+      - {series: 'cluster_available{job="troupe-staging",instance="b"}', values: 1x70}
+      - {series: 'cluster_storage_nodes{job="troupe-staging",instance="a"}', values: 5x70}
+      - {series: 'cluster_storage_nodes_ok{job="troupe-staging",instance="a"}', values: 5x70}
+      - {series: 'troupe_quorum_failures_total{job="troupe-staging",instance="a"}', values: 0x70}
+      - {series: 'api_k2v_error_counter{job="troupe-staging",instance="a",status_code="503"}', values: 0x70}
+      - {series: 'api_k2v_request_counter{job="troupe-staging",instance="a",api_endpoint="ReadItem"}', values: 0+100000x70}
+      - {series: 'troupe_store_used_bytes{job="troupe-staging",instance="a"}', values: 90x70}
+      - {series: 'troupe_store_map_bytes{job="troupe-staging",instance="a"}', values: 1000x70}
+      - {series: 'troupe_journal_bytes{job="troupe-staging",instance="a"}', values: 60x70}
+      - {series: 'troupe_journal_max_bytes{job="troupe-staging",instance="a"}', values: 1000x70}
+      - {series: 'troupe_anti_entropy_failures_total{job="troupe-staging",instance="a"}', values: 0x70}
+      - {series: 'troupe_anti_entropy_oldest_seconds{job="troupe-staging",instance="a"}', values: 60x70}
+      - {series: 'troupe_shards_recovering{job="troupe-staging",instance="a"}', values: 0x70}
+      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="disk_stuck",severity="critical"}', values: 0x70}
+      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="link_broken",severity="warning"}', values: 0x70}
+      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="disk_low",severity="warning"}', values: 0x70}
+      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="quota_low",severity="warning"}', values: 0x70}
+      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="snapshot_failed",severity="warning"}', values: 0x70}
+      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="backup_late",severity="warning"}', values: 0x70}
+      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="garage_late",severity="warning"}', values: 0x70}
+      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="certificate_expires",severity="warning"}', values: 0x70}
+      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="clock_off",severity="warning"}', values: 0x70}
+      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="key_expires",severity="warning"}', values: 0x70}
+      # A spare node is ignored, but not its namesake in the other cluster.
+      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="no_role",severity="notice"}', values: 1x70}
+    promql_expr_test:
+      - eval_time: 65m
+        expr: &firing count by (alertname, job) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="TroupeUnavailable",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeCritical",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeWarning",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeDiskLow",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeQuotaLow",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeSnapshotsFail",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeBackupLate",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeGarageLate",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeCertificateExpires",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeClockSkew",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeKeyExpires",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeNodeAway",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeQuorumFailures",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeErrors",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeStoreAlmostFull",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeDiskTooSlow",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeRepairsFail",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeNotCompared",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeDataLoss",job="troupe"}', value: 1}
+  - name: one cluster dies but for its spare node, and returns
+    interval: 1m
+    input_series:
+      - {series: 'up{job="troupe-staging",instance="a"}', values: 1x20}
+      - {series: 'troupe_shards_ok{job="troupe-staging",instance="a"}', values: 1024x20}
+      - {series: 'up{job="troupe",instance="a"}', values: 1x4 0x9 1x5}
+      - {series: 'troupe_shards_ok{job="troupe",instance="a"}', values: 1024x4 stale _x9 1024x5}
+      - {series: 'troupe_shards_ok{job="troupe",instance="spare"}', values: 0x20}
+      - {series: 'troupe_findings{job="troupe",instance="spare",finding="no_role",severity="notice"}', values: 1x20}
+    promql_expr_test:
+      - eval_time: 4m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 7m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="TroupeDown",job="troupe"}', value: 1}
+      - eval_time: 16m
+        expr: *firing
+        exp_samples: []
+  - name: one cluster has never answered, and neither has the job of another program
+    interval: 1m
+    input_series:
+      - {series: 'up{job="troupe-staging",instance="a"}', values: 1x5}
+      - {series: 'troupe_shards_ok{job="troupe-staging",instance="a"}', values: 1024x5}
+      - {series: 'up{job="troupe",instance="a"}', values: 0x5}
+      - {series: 'up{job="postgres",instance="a"}', values: 0x5}
+    promql_expr_test:
+      - eval_time: 3m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="TroupeDown",job="troupe"}', value: 1}
+  - name: the targets of a job with any name vanish
+    interval: 1m
+    input_series:
+      - {series: 'up{job="troupe-staging",instance="a"}', values: 1x10}
+      - {series: 'troupe_shards_ok{job="troupe-staging",instance="a"}', values: 1024x10}
+      - {series: 'troupe_shards_ok{job="production",instance="a"}', values: 1024x4 stale}
+    promql_expr_test:
+      - eval_time: 7m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="TroupeDown",job="production"}', value: 1}
+  - name: both clusters die
+    interval: 1m
+    input_series:
+      - {series: 'troupe_shards_ok{job="troupe",instance="a"}', values: 1024x4 stale}
+      - {series: 'troupe_shards_ok{job="troupe-staging",instance="a"}', values: 1024x4 stale}
+    promql_expr_test:
+      - eval_time: 7m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="TroupeDown",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeDown",job="troupe-staging"}', value: 1}
+  - name: no cluster is known
+    interval: 1m
+    input_series:
+      - {series: 'up{job="production",instance="a"}', values: 0x5}
+    promql_expr_test:
+      - eval_time: 3m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="TroupeDown"}', value: 1}
