@@ -3,30 +3,86 @@
 use rustix::io::Errno;
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::os::unix::net::UnixListener;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
+use tempfile::TempDir;
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {}: {source}{}", .path.display(), hint(.path, .source))]
+#[error("cannot listen on {}: {source}{}", .path.display(), hint(.source))]
 pub struct SocketError {
     path: PathBuf,
     source: io::Error,
 }
 
-/// The kernel's limit on the path of a Unix socket.
-const SOCKET_PATH_BYTES_MAX: usize = 107;
+/// A path by which a socket can be bound or reached, for as long as this value lives.
+///
+/// The address of a Unix socket has only about a hundred bytes. A longer path is replaced by one
+/// through a temporary link to the socket's folder. The socket itself stays in that folder, whose
+/// permissions protect it, and each process makes its own link, so they need not agree on a name.
+#[derive(Debug)]
+pub struct ShortPath {
+    path: PathBuf,
+    /// The folder of the link. No other user may write to it, or they could redirect the link.
+    _links: Option<TempDir>,
+}
 
-fn hint(path: &Path, error: &io::Error) -> &'static str {
+impl ShortPath {
+    /// # Errors
+    /// The path is too long, and no link can be made.
+    pub fn to(socket: &Path) -> io::Result<ShortPath> {
+        if SocketAddr::from_pathname(socket).is_ok() {
+            return Ok(ShortPath {
+                path: socket.to_owned(),
+                _links: None,
+            });
+        }
+
+        // A test runner may have set `TMPDIR` to a long path too.
+        ShortPath::through(&std::env::temp_dir(), socket)
+            .or_else(|_| ShortPath::through(Path::new("/tmp"), socket))
+            .map_err(|error| {
+                io::Error::other(format!(
+                    "the path is too long for a Unix socket, and a link to it cannot be made ({error}): set TMPDIR \
+                     to a writable folder with a short path, or choose a shorter metadata_dir"
+                ))
+            })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn through(temporary: &Path, socket: &Path) -> io::Result<ShortPath> {
+        let socket = std::path::absolute(socket)?;
+        let (Some(folder), Some(name)) = (socket.parent(), socket.file_name()) else {
+            return Err(io::ErrorKind::InvalidFilename.into());
+        };
+
+        let links = tempfile::Builder::new()
+            .prefix("troupe-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(temporary)?;
+        let link = links.path().join("to");
+        symlink(folder, &link)?;
+
+        let path = link.join(name);
+        SocketAddr::from_pathname(&path)?;
+        Ok(ShortPath {
+            path,
+            _links: Some(links),
+        })
+    }
+}
+
+fn hint(error: &io::Error) -> &'static str {
     // FUSE answers with EIO if a driver has made a plain file instead.
     let is_unsupported = matches!(
         Errno::from_io_error(error),
         Some(Errno::PERM | Errno::NOSYS | Errno::OPNOTSUPP | Errno::IO)
     );
 
-    if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
-        " (the path of a Unix socket has at most 107 bytes: choose a shorter metadata_dir)"
-    } else if is_unsupported {
+    if is_unsupported {
         " (its file system seems to lack Unix sockets: put metadata_dir on ext4, XFS, Btrfs or ZFS)"
     } else {
         ""
@@ -57,7 +113,7 @@ fn listen_privately(path: &Path) -> io::Result<UnixListener> {
         }
         fs::remove_file(path)?;
     }
-    let listener = UnixListener::bind(path)?;
+    let listener = UnixListener::bind(ShortPath::to(path)?.path())?;
     fs::set_permissions(path, Permissions::from_mode(0o600))?;
     listener.set_nonblocking(true)?;
     Ok(listener)
@@ -96,23 +152,21 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_is_either_reachable_or_refused_with_the_reason() {
+    fn a_socket_is_reachable_however_long_its_path_is() {
         let folder = tempfile::tempdir().unwrap();
-        for bytes in 90..120 {
-            let deep = folder
-                .path()
-                .join("d".repeat(bytes - folder.path().as_os_str().len() - 1));
+        for bytes in (1..120).chain([250]) {
+            let deep = folder.path().join("d".repeat(bytes));
             fs::create_dir(&deep).unwrap();
             let path = deep.join("admin.sock");
-            match listen(&path) {
-                Ok(_listener) => drop(UnixStream::connect(&path).unwrap()),
-                Err(error) => {
-                    assert!(
-                        bytes > 96 && error.to_string().contains("a shorter metadata_dir"),
-                        "{error}"
-                    );
-                }
-            }
+            let _listener = listen(&path).unwrap();
+            assert!(fs::symlink_metadata(&path).unwrap().file_type().is_socket());
+
+            let short = ShortPath::to(&path).unwrap();
+            UnixStream::connect(short.path()).unwrap();
+            let used = short.path().to_owned();
+            drop(short);
+            assert!(path.exists(), "only the link is removed");
+            assert_eq!(used.exists(), used == path);
         }
     }
 }

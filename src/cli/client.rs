@@ -14,9 +14,11 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::iter::successors;
 use std::path::PathBuf;
+use std::sync::Arc;
 use tokio::time::{sleep, timeout};
 use troupe_admin::model::ErrorBody;
 use troupe_admin::path_of;
+use troupe_admin::socket::ShortPath;
 
 /// Calls one node.
 #[derive(Clone)]
@@ -25,7 +27,15 @@ pub(super) struct Client {
     /// Its path is a prefix of each call's path, for proxies.
     url: Url,
     /// `None` for the admin port.
-    socket: Option<PathBuf>,
+    socket: Option<Arc<Socket>>,
+}
+
+/// The admin socket of a node on this machine.
+struct Socket {
+    /// As errors name it.
+    path: PathBuf,
+    /// What `http` connects to.
+    _short: ShortPath,
 }
 
 /// A call failed.
@@ -75,13 +85,20 @@ pub(super) enum ClientError {
 
 impl Client {
     pub(super) fn at_socket(socket: PathBuf) -> Result<Client, ClientError> {
+        let short = ShortPath::to(&socket).map_err(|error| ClientError::Connect {
+            socket: socket.clone(),
+            cause: error.to_string(),
+        })?;
         let builder = ClientBuilder::new()
-            .unix_socket(socket.as_path())
+            .unix_socket(short.path())
             .tls_certs_only([]);
         let url = "http://node".parse().expect("it is a URL");
         let client = Client::at_port(url, builder).map_err(ClientError::Setup)?;
         Ok(Client {
-            socket: Some(socket),
+            socket: Some(Arc::new(Socket {
+                path: socket,
+                _short: short,
+            })),
             ..client
         })
     }
@@ -239,7 +256,7 @@ impl Client {
             };
         }
 
-        let Some(socket) = self.socket.clone() else {
+        let Some(socket) = self.socket.as_ref().map(|socket| socket.path.clone()) else {
             return ClientError::Unreachable {
                 url: self.url.to_string(),
                 cause,

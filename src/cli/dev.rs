@@ -7,6 +7,7 @@ use crate::provision;
 use crate::provision::Credentials;
 use clap::Args;
 use k2v_client::ConnectionUrl;
+use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use troupe_node::{Node, reachable};
 
 #[derive(Debug, Args)]
 pub(super) struct DevArgs {
-    /// The folder for all data; created if it does not exist
+    /// The folder for all data; created if it does not exist, with a .gitignore
     #[arg(long, default_value = "troupe-dev")]
     dir: PathBuf,
     /// Where the K2V API listens; port 0 picks a free one
@@ -34,6 +35,8 @@ pub(super) struct DevArgs {
 const BUCKET: &str = "dev";
 const KEY_NAME: &str = "dev";
 const CONFIG_FILE: &str = "troupe.toml";
+const GITIGNORE_FILE: &str = ".gitignore";
+const GITIGNORE: &str = "# Written by `troupe dev`, because this folder holds secret keys.\n*\n";
 
 pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError> {
     super::owner::assume(&args.dir)?;
@@ -44,6 +47,10 @@ pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError>
         source,
     };
     let file = config_file(&args.dir).map_err(unwritable)?;
+    hide_from_git(&args.dir).map_err(|source| CliError::WriteFile {
+        path: args.dir.join(GITIGNORE_FILE),
+        source,
+    })?;
     let text = config_text(&args, &file).map_err(unwritable)?;
     let config = Config::parse(&file, &text, &environment())?;
     for notice in &config.notices {
@@ -59,6 +66,9 @@ pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError>
     };
 
     let link = console::link(&client, None).await;
+    // In a long path it holds a temporary link, which a node that is killed would leave behind.
+    drop(client);
+
     let shown = ready.and_then(|credentials| {
         let (link, _) = link?;
         node.serve();
@@ -78,6 +88,26 @@ pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError>
 fn config_file(dir: &Path) -> io::Result<PathBuf> {
     whole_file::create_dir(dir)?;
     Ok(dir.canonicalize()?.join(CONFIG_FILE))
+}
+
+/// Keeps `git add` from staging the node's secrets. Only an empty folder gets the file: in another
+/// one, such as that of `--dir .`, it would hide the user's own files too.
+fn hide_from_git(dir: &Path) -> io::Result<()> {
+    if fs::read_dir(dir)?.next().is_none() {
+        return fs::write(dir.join(GITIGNORE_FILE), GITIGNORE);
+    }
+
+    let is_first_start = !dir.join(CONFIG_FILE).exists();
+    let is_hidden =
+        fs::read(dir.join(GITIGNORE_FILE)).is_ok_and(|text| text == GITIGNORE.as_bytes());
+    if is_first_start && !is_hidden {
+        log::warn!(
+            "{} has other files, so it gets no .gitignore: keep the node's files out of version control, because they \
+             hold secret keys",
+            dir.display()
+        );
+    }
+    Ok(())
 }
 
 /// The configuration that the node starts from.

@@ -20,6 +20,35 @@ fn fail(cli: &Cli, arguments: &[&str]) -> (i32, String) {
 }
 
 #[test]
+fn a_dev_node_starts_in_a_long_path_and_its_commands_find_it() {
+    let home = Home::new();
+    let deep = home.path().join("d".repeat(200));
+    std::fs::create_dir(&deep).unwrap();
+    std::os::unix::fs::symlink(&deep, home.path().join("node")).unwrap();
+
+    // `troupe dev` follows the link. The temporary folder is too deep for a socket as well.
+    let temporary = home.path().join("t".repeat(200));
+    std::fs::create_dir(&temporary).unwrap();
+    let node = Node::dev_in(home, &[("TMPDIR", temporary.to_str().unwrap())]);
+    assert!(node.exports["TROUPE_CONFIG_FILE"].len() > 200);
+    assert!(node.cli.run(&["bucket", "list"]).contains("dev"));
+}
+
+#[test]
+fn a_dev_node_hides_its_folder_from_git_unless_that_has_other_files() {
+    let node = Node::dev();
+    let ignored = std::fs::read_to_string(node.home.path().join("node/.gitignore")).unwrap();
+    assert!(ignored.lines().any(|line| line == "*"), "{ignored}");
+
+    let home = Home::new();
+    std::fs::create_dir(home.path().join("node")).unwrap();
+    home.write("node/main.py", "");
+    let node = Node::dev_in(home, &[]);
+    assert!(!node.home.path().join("node/.gitignore").exists());
+    assert!(node.log().contains("gets no .gitignore"), "{}", node.log());
+}
+
+#[test]
 fn a_dev_node_has_the_same_credentials_after_every_start_and_its_commands_find_it() {
     let node = Node::dev();
     let before = (
