@@ -25,6 +25,10 @@ stop_node() {
     wait "$node" || fail "the node did not stop cleanly: $(cat "$node_output.log")"
 }
 
+free_port() {
+    python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'
+}
+
 # Runs the examples of a page: the blocks of one language behind a line `<!-- tried by .ci/run -->`, one after the other in one
 # program. A comment in them shows what is printed; `…` stands for what differs each time.
 try_examples() { # PAGE [LANGUAGE COMMAND...]
@@ -50,13 +54,17 @@ blocks() { # PAGE LANGUAGE
 
 # Runs a Rust example as a program with the dependencies that its page names.
 run_rust() { # PAGE FILE
-    local package=$scratch/rust-example
-    mkdir -p "$package/src"
-    cp "$2" "$package/src/main.rs"
+    rust_package "$1" "$2" src/main.rs
+    cargo run --quiet --manifest-path "$package/Cargo.toml"
+}
+
+# Sets $package to a package with the dependencies that a page names, and with this file.
+rust_package() { # PAGE FILE PATH-IN-PACKAGE
+    package=$scratch/rust-example
+    install -D --mode 644 "$2" "$package/$3"
     cp "$root/Cargo.lock" "$package"
     {
         printf '[package]\nname = "example"\nedition = "2024"\n[workspace]\n[profile.dev]\ndebug = false\n'
         blocks "$1" toml | sed "s|path = \"[^\"]*\"|path = \"$root/client/rust\"|"
     } >"$package/Cargo.toml"
-    cargo run --quiet --manifest-path "$package/Cargo.toml"
 }

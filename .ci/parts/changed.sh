@@ -31,6 +31,8 @@ parts_for() { # FILE
         deploy/* | tests/deploy/*) echo deployment metrics ;;&
         src/gateway/metrics/*) echo metrics ;;&
         src/gateway/edge/* | docs/how-to/proxy.md) echo proxies ;;&
+        docs/how-to/test-application.md | src/cli/dev.rs | deploy/image.toml) echo fixtures ;;&
+        docs/how-to/monitor.md) echo metrics ;;&
         docs/*) echo book ;;&
         *.md) ! grep -qs 'tried by .ci/run' "$1" || echo first_command $(grep -qsE '^```(py|mjs)$' "$1" && echo clients) ;;
     esac

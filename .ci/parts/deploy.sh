@@ -31,9 +31,10 @@ metrics() {
         return
     fi
     promtool check rules deploy/prometheus/alerts.yml
-    promtool test rules tests/deploy/prometheus/alerts.yml
+    promtool test rules tests/deploy/prometheus/*.yml
     program
-    start_node "$folder" "$programs/troupe" dev
+    (cd "$scratch" && try_examples docs/how-to/monitor.md)
+    TROUPE_ADMIN__METRICS_TOKEN=$(cat "$scratch/troupe-token") start_node "$folder" "$programs/troupe" dev
     curl --silent --show-error --fail --unix-socket "$folder/troupe-dev/admin.sock" http://node/metrics >"$scratch/scraped"
     try_dashboard "$folder"
     stop_node
@@ -44,13 +45,19 @@ metrics() {
     fi
 }
 
-# Checks that every panel has data once a node has served and refused some requests.
+# Checks that every panel has data once a node has served and refused some requests. Prometheus uses the token of the guide.
 try_dashboard() { # FOLDER
     local admin port prometheus
     admin=$(sed -nE 's,^# Admin API: http://([^ ]+).*,\1,p' "$node_output")
-    port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
-    printf '{"global": {"scrape_interval": "1s"}, "scrape_configs": [{"job_name": "troupe", "static_configs": [{"targets": ["%s"]}]}]}' \
-        "$admin" >"$1/prometheus.yml"
+    port=$(free_port)
+    cp "$scratch/troupe-token" "$1"
+    cat >"$1/prometheus.yml" <<EOF
+global: {scrape_interval: 1s}
+scrape_configs:
+  - job_name: troupe
+$(grep '^    authorization: ' docs/how-to/monitor.md)
+    static_configs: [{targets: ["$admin"]}]
+EOF
     prometheus --config.file="$1/prometheus.yml" --storage.tsdb.path="$1/tsdb" --web.listen-address="127.0.0.1:$port" \
         >"$1/prometheus.log" 2>&1 &
     prometheus=$!

@@ -68,3 +68,55 @@ signers() {
     fi
     stop_node
 }
+
+# The fixtures of the guide for testing an application, each under its own test runner.
+fixtures() {
+    local page=docs/how-to/test-application.md
+    program
+    PATH=$programs:$PATH
+    cd "$scratch"
+
+    blocks "$page" rust >shop.rs
+    rust_package "$page" shop.rs tests/shop.rs
+    cargo test --quiet --manifest-path "$package/Cargo.toml" | grep -F 'ok. 1 passed'
+
+    if provide_python clients/python_js; then
+        blocks "$page" py,conftest >conftest.py
+        blocks "$page" py,test >test_shop.py
+        PYTHONPATH=$root/client/python/src "$python" -B -m pytest --quiet --basetemp pytest test_shop.py
+    else
+        skip "the fixture for pytest" "pip cannot install it here"
+    fi
+
+    if provide nodejs && node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)'; then
+        echo '{"type": "module"}' >package.json
+        mkdir node_modules
+        ln -s "$root/client/javascript" node_modules/troupe-k2v
+        blocks "$page" js,fixture >troupe.js
+        blocks "$page" js,test >shop.test.js
+        node --test --test-reporter=tap shop.test.js | tee tap
+        grep -qx '# pass 2' tap
+    else
+        skip "the fixture for Node.js" "there is no Node.js 20 or newer"
+    fi
+
+    try_service_container "$page"
+}
+
+# Runs the image's command with its configuration and the service's variables, and writes with the job's URL.
+try_service_container() { # PAGE
+    local port variables command url node_output=$scratch/service
+    port=$(free_port)
+    variables=$(blocks "$1" yaml | sed -nE 's/^ +(TROUPE_[A-Z_]+): /\1=/p')
+    command=$(sed -n 's/^CMD //p' "$root/deploy/Dockerfile" | tr -d '[]",')
+    url=$(blocks "$1" yaml | sed -nE "s/^ +K2V_URL: (.*):3904/\1:$port/p")
+
+    export TROUPE_CONFIG_FILE=$root/deploy/image.toml TROUPE_METADATA_DIR=$scratch/service
+    env $variables TROUPE_K2V_API__API_BIND_ADDR="127.0.0.1:$port" TROUPE_ADMIN__API_BIND_ADDR=127.0.0.1:0 \
+        TROUPE_RPC_BIND_ADDR=127.0.0.1:0 troupe $command 2>"$node_output.log" &
+    node=$!
+    running+=("$node")
+    troupe healthcheck --wait 2m
+    K2V_URL=$url k2v-cli set shop sold 3
+    stop_node
+}
