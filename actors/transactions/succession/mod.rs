@@ -12,9 +12,7 @@
 use crate::core::Event;
 use std::fmt;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::{
-    CONDITIONAL_PAUSES_MS, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS, STALL_CHECK_MS,
-};
+use troupe_base::limits::{CONDITIONAL_PAUSES_MS, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS};
 use troupe_base::probation::RecentHealth;
 use troupe_shard::WriteError;
 
@@ -263,8 +261,9 @@ impl LeaderRole {
 
 /// Decides which of its queued requests a replica gives up.
 ///
-/// A request that reaches a substitute has been refused by the better leaders, and would go round
-/// in a circle if it were sent back. So it is yielded only if those may have changed since it came.
+/// A request that reaches a substitute has mostly been refused by the better leaders, and would go
+/// round in a circle if it were sent back. So it is yielded only if those may have changed since it
+/// came, or if another leader turns out to be at work.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tenure {
     /// Rises whenever this node ranks first, or pauses for a rival.
@@ -348,11 +347,10 @@ impl Tenure {
         let expects_no_rival = is_first && pause_ms == CONDITIONAL_PAUSES_MS[0];
         let rival_ms = if expects_no_rival { 0 } else { takeover_ms };
 
-        // The rival may be a better leader that works again. Rather than wait this long, the
-        // requests that it once refused go back to it.
-        if rival_ms > STALL_CHECK_MS {
-            self.generation += 1;
-        }
+        // The rival may be a better leader that works again, or one that has never refused these
+        // requests, because their node had another layout. If it is busy it wins every turn, however
+        // short the turns are. So the requests go to it.
+        self.generation += 1;
         rival_ms + random % pause_ms.max(rival_ms / 2)
     }
 }

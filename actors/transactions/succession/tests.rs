@@ -138,9 +138,13 @@ fn a_substitute_yields_a_request_unless_the_better_leader_has_just_refused_it() 
             .is_none()
     );
 
-    assert_eq!(tenure.pause(false, CONDITIONAL_PAUSES_MS[0], 1000, 0), 1000);
-    let interruption = tenure.interruption(LeaderRole::Substitute, &group);
-    assert!(matches!(interruption, Some(Event::Superseded)));
+    for takeover_ms in [0, 48, 1000] {
+        let mut outbid = tenure;
+        let pause_ms = outbid.pause(false, CONDITIONAL_PAUSES_MS[0], takeover_ms, 0);
+        assert_eq!(pause_ms, takeover_ms);
+        let interruption = outbid.interruption(LeaderRole::Substitute, &group);
+        assert!(matches!(interruption, Some(Event::Superseded)));
+    }
 }
 
 #[test]
