@@ -67,7 +67,8 @@ pub(super) struct ScopeUsage {
     last_count: Option<(ScopeCount, u64)>,
     counts_begun: u64,
     in_flight: Growth,
-    /// Writes that ended before the running count began. That count includes them.
+    /// Writes that ended before the running count began, and those that a partial count may have
+    /// missed. A whole count includes them.
     being_counted: Growth,
     /// Writes that ended later.
     ended: Growth,
@@ -373,13 +374,18 @@ impl ScopeUsage {
         self.assert_invariants();
     }
 
-    /// A partial count frees nothing.
+    /// A partial count frees nothing, because all that it lacks may be in the shards that did not
+    /// answer. It raises the estimate only if it finds more than that.
     pub(super) fn end_count(&mut self, now_ms: u64, mut count: ScopeCount) {
+        let expected = self.counted().and(self.being_counted);
+        self.being_counted = Growth::default();
         if count.is_partial {
             count.stored = count.stored.combine(self.counted(), i64::max);
+            let missing = expected.combine(count.stored, i64::saturating_sub);
+            self.being_counted = missing.map(|amount| amount.max(0));
         }
         self.last_count = Some((count, now_ms));
-        self.being_counted = Growth::default();
+        self.assert_invariants();
     }
 
     pub(super) fn begin_write(&mut self, reserved: Growth) {

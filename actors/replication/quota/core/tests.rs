@@ -60,6 +60,28 @@ fn a_count_replaces_only_the_writes_that_ended_before_it_began() {
 }
 
 #[test]
+fn a_partial_count_frees_nothing_and_counts_nothing_twice() {
+    let count = |usage: &mut ScopeUsage, found, is_partial| {
+        usage.begin_count();
+        let count = ScopeCount {
+            stored: bytes(found),
+            scanned: 0,
+            is_partial,
+        };
+        usage.end_count(0, count);
+        usage.estimate()
+    };
+    for (found, estimate) in [(0, 130), (100, 130), (110, 130), (130, 130), (170, 170)] {
+        let mut usage = counted(100, 0);
+        usage.begin_write(bytes(30));
+        usage.end_write(bytes(30), true);
+        assert_eq!(count(&mut usage, found, true), bytes(estimate));
+        assert_eq!(count(&mut usage, found, true), bytes(estimate));
+        assert_eq!(count(&mut usage, 7, false), bytes(7));
+    }
+}
+
+#[test]
 fn a_scope_has_changed_from_the_end_of_a_write_until_the_next_count_begins() {
     let mut usage = counted(0, 0);
     let growth = Growth {
