@@ -25,6 +25,7 @@ use super::marker::{
 };
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{NodeId, ShardIndex, SortKey, WriterId};
 use troupe_causality::{Context, Item, SeenMarker};
 use troupe_control::layout::{Layout, ReplicaSet};
@@ -84,6 +85,8 @@ pub(crate) struct ItemsRead {
     pub clock: Context,
     /// Each replica's state hashes, by key.
     pub hashes: Vec<(NodeId, BTreeMap<String, u64>)>,
+    /// When the replicas had answered. The items still have the values that are hidden by then.
+    pub time: ClusterTime,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -642,9 +645,14 @@ impl ChangesRead {
         let witnesses: Vec<ReplicaEvidence<'_>> =
             self.replicas.iter().zip(lists).filter_map(of).collect();
         let is_seen = |(key, item): &&ItemEntry<'_>| !is_unseen(key, item.state_hash(), &witnesses);
+
+        // A value that is hidden but not deleted has the same hash as before its end. So a replica
+        // whose row has not changed proves that the client has seen the value, but not its end.
+        let hides_nothing = |(_, item): &&ItemEntry<'_>| !item.borrowed().expire(read.time);
         read.items
             .iter()
             .filter(is_seen)
+            .filter(hides_nothing)
             .filter_map(|(key, _)| SortKey::new(key).ok())
             .collect()
     }

@@ -4,7 +4,7 @@
 //! that changed since its serial number, and the union of those keys is read. A changed row is not
 //! always unseen: a lagging replica may have just received a state that the client got from another
 //! one. The client has seen an item if some replica has the merged state in a row that did not
-//! change since that replica's serial number.
+//! change since that replica's serial number, and none of its values has ended without being deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, SortKey, WriterId};

@@ -658,6 +658,7 @@ async fn read_items(
         differing: repairs,
         clock,
         hashes,
+        time: router.shards().time().now(),
     })
 }
 

@@ -1,8 +1,10 @@
 use super::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, PollQuorums};
 use super::marker::{ReplicaChanges, RowsSince};
 use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{NodeId, SortKey, WriterId};
-use troupe_causality::{Context, Dot, Item, SeenMarker, Value};
+use troupe_causality::{Context, Dot, Expiry, Item, SeenMarker, Value};
 use troupe_control::layout::{Consistency, ReplicaSet};
 use troupe_quorum::page::ChangedKeys;
 use troupe_store::range::KeyRange;
@@ -80,6 +82,7 @@ fn returned(holders: &[NodeId]) -> Event {
         differing: if holders.len() < 3 { row } else { Vec::new() },
         clock: Context::empty(),
         hashes: NODES.iter().map(|node| (*node, hashes(node))).collect(),
+        time: ClusterTime::default(),
     }))
 }
 
@@ -113,6 +116,36 @@ fn items_are_read_at_every_replica_that_the_marker_covers() {
         read.marker().seen,
         [(WriterId(1), 10), (WriterId(2), 10), (WriterId(3), 10)]
     );
+}
+
+#[test]
+fn an_unchanged_row_does_not_prove_that_the_client_has_seen_the_end_of_its_value() {
+    let mut item = Item::empty();
+    let dot = written().siblings().next().unwrap().0;
+    let value = Value::until(b"v".to_vec().into(), Expiry::at_ms(100));
+    item.write(dot, &Context::empty(), value);
+    let hashes = BTreeMap::from([("k".to_owned(), item.state_hash())]);
+    let items = vec![("k".into(), item)];
+
+    // The first replica has stored the row again as it was, and the others have not yet.
+    let effects_at = |now_ms| {
+        let mut read = read();
+        read.next_page();
+        read.step(Event::Read(Ok(ItemsRead {
+            items: items.clone(),
+            upto: None,
+            differing: Vec::new(),
+            clock: Context::empty(),
+            hashes: NODES.map(|node| (node, hashes.clone())).into(),
+            time: WallMs(now_ms).into(),
+        })))
+    };
+    assert!(matches!(effects_at(99)[..], [Effect::List(..)]));
+    let page = ChangedPage {
+        items: items.clone(),
+        is_last: true,
+    };
+    assert_eq!(effects_at(100), [Effect::Emit(page)]);
 }
 
 /// Each replica that has a hash has reported the item with it.
@@ -232,6 +265,7 @@ fn a_tombstone_collected_before_it_is_read_expires_the_marker_unless_that_is_las
             differing,
             clock: Context::empty(),
             hashes,
+            time: ClusterTime::default(),
         };
         assert_eq!(read.step(Event::Read(Ok(gone))), [effect]);
     }
@@ -367,6 +401,7 @@ fn read_upto(upto: &str) -> (ChangesRead, Vec<Effect>) {
         differing,
         clock: Context::empty(),
         hashes: NODES.iter().map(none).collect(),
+        time: ClusterTime::default(),
     };
     let effects = read.step(Event::Read(Ok(items)));
     (read, effects)
