@@ -638,6 +638,22 @@ fn a_clock_that_is_set_back_shortens_no_time_to_live() {
     assert_eq!(errors(&node(0, &[]), reading(5, -DAY)), [0, UNKNOWN, NEVER]);
 }
 
+/// A limit that `docs/design/time.md` states.
+#[test]
+fn clocks_that_are_set_back_together_start_a_time_to_live_at_the_new_time() {
+    let step = -300_000;
+    let mut core = node(0, &[Some(0), Some(0)]);
+    for at_ms in [5, 5 + PEER_CLOCK_SETBACK_MS] {
+        let now = reading(at_ms, step);
+        assert_eq!(errors(&core, now)[1], 0);
+        for number in 0..2 {
+            report(&mut core, now, peer(number), jumped(at_ms, step));
+        }
+        core.tick(now);
+    }
+    assert_eq!(errors(&core, reading(4000, step)), [step; 3]);
+}
+
 #[test]
 fn an_operator_makes_a_clock_trusted() {
     let mut core = node(0, &[]);
