@@ -12,6 +12,7 @@
 //! | end with the node | a job ends with its task; blocking work asks [`Stop`] |
 
 use crate::clock::monotonic_now;
+use crate::limits::REST_MS_MAX;
 use crate::lock;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,9 +56,10 @@ pub async fn next_second() {
     sleep_until((origin + Duration::from_secs(origin.elapsed().as_secs() + 1)).into()).await;
 }
 
-/// A pause that is `factor` times as long as the work since `began` took.
+/// A pause that is `factor` times as long as the work since `began` took, up to [`REST_MS_MAX`].
 pub fn pause_for_share(began: Instant, factor: u32) -> Duration {
-    monotonic_now().saturating_duration_since(began) * factor
+    let took = monotonic_now().saturating_duration_since(began);
+    (took * factor).min(Duration::from_millis(REST_MS_MAX))
 }
 
 /// The time that `bytes` take at a rate. A rate of zero counts as one.
@@ -170,6 +172,7 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::{WallMs, simulate_clocks};
     use futures_util::FutureExt;
     use std::cell::Cell;
 
@@ -184,6 +187,17 @@ mod tests {
         })
         .await;
         assert_eq!(ran_at_s, [0, 5, 7]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_that_has_met_a_stall_is_followed_by_a_short_rest() {
+        simulate_clocks(WallMs(0));
+        let began = monotonic_now();
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(pause_for_share(began, 3), Duration::from_secs(3));
+
+        sleep(Duration::from_secs(3600)).await;
+        assert_eq!(pause_for_share(began, 3).as_millis(), REST_MS_MAX.into());
     }
 
     #[tokio::test]

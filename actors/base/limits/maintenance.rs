@@ -45,9 +45,14 @@ pub const ROW_CHECK_WAIT_MS: u64 = 500;
 /// Requests do not wait for it, so it can leave the disk and the page cache to them.
 pub const ROW_CHECK_BYTES_PER_S: u64 = 4 << 20;
 
-/// The row check in the background rests at least this many times as long as it has worked, which
-/// matters on a slow disk.
+/// The row check in the background rests this many times as long as it has worked, if its rate
+/// asks for less. That matters on a slow disk.
 pub const ROW_CHECK_PAUSE_FACTOR: u32 = 4;
+
+/// The longest pause of background work that rests in proportion to its last step, in milliseconds.
+/// A step that calls for more has met a stalled disk or a stopped process. Its length then says
+/// nothing about the load, and the work would stand still for as long again after the fault.
+pub const REST_MS_MAX: u64 = 10_000;
 
 /// Rows of the summary that a checkpoint's transaction may write for each ordinary row that it may
 /// write. A checkpoint of few partitions then needs no further transaction, and a full tree still

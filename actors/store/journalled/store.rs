@@ -28,7 +28,7 @@ use troupe_base::limits::{
     CHECKPOINT_JOURNAL_PARTS, CHECKPOINT_SMALL_BYTES, CHECKPOINT_SMALL_INTERVAL_MS,
     CHECKPOINT_STEP_BYTES_MAX, CHECKPOINT_STEP_MS, CHECKPOINT_STEP_PARTITIONS_MAX,
     CHECKPOINT_STEP_ROWS, DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS,
-    RELAXED_SYNC_INTERVAL_MS, SUMMARY_STEP_ROWS,
+    RELAXED_SYNC_INTERVAL_MS, REST_MS_MAX, SUMMARY_STEP_ROWS,
 };
 use troupe_base::lock;
 
@@ -1092,9 +1092,10 @@ fn write_delay(used_bytes: u64, capacity: u64) -> Duration {
 }
 
 /// The pause after a checkpoint transaction that took `took`. It shrinks from `took` with an empty
-/// journal to zero when writers are delayed.
+/// journal to zero when writers are delayed. A stalled transaction counts as [`REST_MS_MAX`].
 pub(super) fn rest(took: Duration, used_bytes: u64, capacity: u64) -> Duration {
     let half = (capacity / 2).max(1);
+    let took = took.min(Duration::from_millis(REST_MS_MAX));
     took.mul_f64(1.0 - (used_bytes as f64 / half as f64).min(1.0))
 }
 
@@ -1238,6 +1239,9 @@ mod tests {
         assert_eq!(rest(took, 25, 100), took / 2);
         assert_eq!(rest(took, 50, 100), Duration::ZERO);
         assert_eq!(rest(took, 100, 100), Duration::ZERO);
+
+        let stall = Duration::from_secs(3600);
+        assert_eq!(rest(stall, 0, 100), Duration::from_millis(REST_MS_MAX));
     }
 
     #[test]
