@@ -7,6 +7,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;
+use troupe_base::clock::WallMs;
+use troupe_engine::last_time;
 use troupe_store::journal::{JournalError, JournalHeader};
 use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::{Epoch, Store};
@@ -76,6 +78,12 @@ impl Disk {
 
     pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
+    }
+
+    /// Makes the next process believe that the node last ran at `time`, and trusted it.
+    pub(crate) fn set_last_time(&self, time: WallMs) {
+        let saved = format!("{0} 0 {0}\n", time.0);
+        fs::write(self.folder().join(last_time::FILE), saved).expect("the folder is writable");
     }
 
     /// Recovers the store from what the last process has left.

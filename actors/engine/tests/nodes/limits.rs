@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use troupe_base::knob::{self, Knob};
 use troupe_test_kit::random::Random;
 
-/// At these limits, work takes more steps or another path. Each line is drawn as a whole.
+/// At these limits, work takes more steps or another path. Each line is drawn as a whole, and at
+/// times doubled or tripled.
 const STEPS: &[&[(Knob, usize)]] = &[
     // Their ratio is bounded by the size of a message.
     &[
@@ -58,7 +59,7 @@ impl TinyLimits {
         TinyLimits {
             steps: half_of(STEPS, random),
             queues: half_of(queues, random),
-            recent_changes_max: random.percent(50).then_some(2),
+            recent_changes_max: random.percent(50).then(|| 1 + random.below(4)),
         }
     }
 
@@ -80,6 +81,12 @@ pub(crate) fn is_lowered(knob: Knob) -> bool {
 }
 
 fn half_of(lines: &[&[(Knob, usize)]], random: &mut Random) -> BTreeMap<Knob, usize> {
-    let drawn = lines.iter().copied().filter(|_| random.percent(50));
-    drawn.flatten().copied().collect()
+    let mut drawn = BTreeMap::new();
+    for line in lines {
+        if random.percent(50) {
+            let factor = *random.pick(&[1, 1, 2, 3]);
+            drawn.extend(line.iter().map(|(knob, limit)| (*knob, factor * limit)));
+        }
+    }
+    drawn
 }

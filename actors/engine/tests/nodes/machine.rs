@@ -10,10 +10,15 @@ use crate::trace;
 use actix::{System, SystemRunner};
 use std::rc::Rc;
 use std::time::Duration;
+use tokio::task::yield_now;
 use tokio::time::{advance, sleep};
 use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::process::{self, ProcessState};
 use troupe_engine::Engine;
+
+/// How often the tasks of a process run in a turn in which its time stands still. A message passes
+/// several tasks on its way from one socket to the next.
+const ROUNDS_WITHOUT_TIME: usize = 4;
 
 pub(crate) struct Machine {
     run: Rc<Run>,
@@ -43,19 +48,26 @@ pub(crate) enum Pause {
 
 impl Machine {
     pub(crate) fn new(run: &Rc<Run>, number: usize) -> Machine {
-        Machine {
+        let disk = Disk::empty(run.draw(u64::MAX));
+        let clock_error_ms = run.plan.first_clock_error_ms(number);
+        let machine = Machine {
             run: Rc::clone(run),
             number,
             process: None,
             last_boot: 0,
-            disk: Disk::empty(run.draw(u64::MAX)),
-            clock_error_ms: run.plan.first_clock_error_ms(number),
+            disk,
+            clock_error_ms,
+        };
+        if let Some(stopped_ms) = run.plan.stopped_before_ms {
+            let last_time = WallMs(machine.wall().0 - stopped_ms);
+            machine.disk.set_last_time(last_time);
         }
+        machine
     }
 
-    /// Starts a process, unless there is one.
+    /// Starts a process, unless there is one, or the machine is not in service.
     pub(crate) fn start(&mut self) {
-        if self.has_process() {
+        if self.has_process() || !self.run.standing(self.number).is_in_service() {
             return;
         }
         self.run.network.set_silent(self.number, false);
@@ -88,20 +100,26 @@ impl Machine {
         });
 
         // The node asks for `Arbiter::current`, which is this runtime's only until the next start.
-        self.enter(async |_| tokio::task::yield_now().await);
+        self.enter(async |_| yield_now().await);
     }
 
     pub(crate) fn has_process(&self) -> bool {
         self.process.is_some()
     }
 
-    /// Lets the process run for this long.
+    /// Lets the process run for this long, which is a whole number of milliseconds.
     pub(crate) fn take_turn(&mut self, length: Duration) {
         if self.process.as_ref().is_some_and(|it| it.pause.is_some()) {
             return;
         }
         let has_exited = self.enter(async |node| {
-            sleep(length).await;
+            if length.is_zero() {
+                for _ in 0..ROUNDS_WITHOUT_TIME {
+                    yield_now().await;
+                }
+            } else {
+                sleep(length).await;
+            }
             if self.run.plan.scenario != Scenario::Rollbacks {
                 self.disk.history.borrow_mut().check(&self.run, node);
             }

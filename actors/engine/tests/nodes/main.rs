@@ -23,8 +23,10 @@ mod rest;
 mod restarts;
 mod run;
 mod sample;
+mod speeds;
 mod takeover;
 mod trace;
+mod turnover;
 mod world;
 
 use options::Options;
@@ -60,7 +62,7 @@ fn simulate(options: &Options, is_printed: bool) -> Outcome {
         Outcome {
             broken: run.broken.get().cloned(),
             trace: trace::end(),
-            simulated_ms: world.simulated_ms,
+            simulated_ms: world.simulated_us / 1000,
         }
     };
     let outcome = std::thread::scope(|scope| scope.spawn(play).join());
@@ -131,7 +133,10 @@ fn a_seed_gives_the_same_trace_of_real_nodes() {
 
 #[test]
 fn real_nodes_keep_their_promises_under_faults() {
-    assert_all_hold(tried("--search 24", "--nodes 3 --episodes 3 --pace usual"));
+    assert_all_hold(tried(
+        "--search 24",
+        "--nodes 3 --episodes 3 --pace usual --seed 1",
+    ));
 }
 
 #[test]
@@ -156,7 +161,7 @@ fn real_nodes_keep_their_promises_with_all_their_shards() {
 fn a_day_that_loses_nothing_costs_nothing() {
     assert_all_hold(tried(
         "--scenario Days --search 12",
-        "--scenario Days --nodes 1 --pace usual",
+        "--scenario Days --nodes 1 --episodes 5 --pace usual",
     ));
 }
 
@@ -180,7 +185,7 @@ fn values_expire_on_time_under_wrong_clocks() {
 fn subscribers_are_told_of_each_rollback_and_of_nothing_else() {
     assert_all_hold(tried(
         "--scenario Rollbacks --search 24",
-        "--scenario Rollbacks --nodes 3 --episodes 6",
+        "--scenario Rollbacks --nodes 3 --episodes 6 --seed 3",
     ));
 }
 

@@ -2,7 +2,8 @@
 //! TLS, pings and probation. Bytes are never lost or reordered: a fault holds them up until it
 //! ends, or until the transport gives the connection up.
 
-use crate::plan::{Condition, Plan};
+use crate::plan::Plan;
+use crate::speeds::Speeds;
 use futures_util::future::{BoxFuture, ready};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -20,11 +21,6 @@ const FIRST_PORT: u16 = 3901;
 
 /// The longest write that passes a [`Route::Narrow`].
 const TUNNEL_BYTES: usize = 1380;
-
-/// One way between two sites.
-const DISTANCE_MS: u64 = 50;
-
-const THIN_UPLINK_US_PER_BYTE: u64 = 4;
 
 pub(crate) fn addr_of(machine: usize) -> SocketAddr {
     SocketAddr::from(([192, 0, 2, 1], FIRST_PORT + machine as u16))
@@ -46,10 +42,8 @@ pub(crate) enum Route {
 pub(crate) struct Network(Arc<Mutex<Wires>>);
 
 struct Wires {
-    now_ms: u64,
-    latency_ms: u64,
-    condition: Option<Condition>,
-    unlucky: usize,
+    now_us: u64,
+    speeds: Speeds,
     /// Until when each machine's uplink is busy.
     uplinks_us: Vec<u64>,
     random: Random,
@@ -85,10 +79,8 @@ enum Packet {
 impl Network {
     pub(crate) fn new(seed: u64, plan: &Plan) -> Network {
         Network(Arc::new(Mutex::new(Wires {
-            now_ms: 0,
-            latency_ms: plan.latency_ms,
-            condition: plan.condition,
-            unlucky: plan.unlucky,
+            now_us: 0,
+            speeds: plan.speeds,
             uplinks_us: vec![0; plan.nodes],
             random: Random::new(seed),
             pipes: BTreeMap::new(),
@@ -130,17 +122,17 @@ impl Network {
         self.wires().delivered_bytes
     }
 
-    /// Delivers what has arrived by `now_ms`. Returns `now_ms` if there was anything, and otherwise
+    /// Delivers what has arrived by `now_us`. Returns `now_us` if there was anything, and otherwise
     /// when the next packet arrives.
-    pub(crate) fn deliver(&self, now_ms: u64) -> u64 {
+    pub(crate) fn deliver(&self, now_us: u64) -> u64 {
         let mut wires = self.wires();
-        wires.now_ms = now_ms;
-        let mut next_ms = u64::MAX;
+        wires.now_us = now_us;
+        let mut next_us = u64::MAX;
         let mut due = Vec::new();
         for (number, pipe) in &wires.pipes {
-            if let Some(at_ms) = wires.arrival_ms(pipe) {
-                next_ms = next_ms.min(at_ms);
-                due.extend((at_ms <= now_ms).then_some(*number));
+            if let Some(at_us) = wires.arrival_us(pipe) {
+                next_us = next_us.min(at_us);
+                due.extend((at_us <= now_us).then_some(*number));
             }
         }
         drop(wires);
@@ -150,12 +142,12 @@ impl Network {
                 self.receive(number, packet);
             }
         }
-        next_ms.max(now_ms)
+        next_us.max(now_us)
     }
 
     fn take_arrived(&self, number: u64) -> Option<Packet> {
         let mut wires = self.wires();
-        if wires.arrival_ms(wires.pipes.get(&number)?)? > wires.now_ms {
+        if wires.arrival_us(wires.pipes.get(&number)?)? > wires.now_us {
             return None;
         }
         Some(wires.pipe(number).in_flight.pop_front()?.1)
@@ -215,40 +207,36 @@ impl Wires {
     }
 
     /// When the pipe's next packet arrives. `None` if there is none, or it is held up.
-    fn arrival_ms(&self, pipe: &Pipe) -> Option<u64> {
-        let (at_ms, packet) = pipe.in_flight.front()?;
+    fn arrival_us(&self, pipe: &Pipe) -> Option<u64> {
+        let (at_us, packet) = pipe.in_flight.front()?;
         match (self.route(pipe), packet) {
             (Route::Cut, _) => None,
             (Route::Narrow, Packet::Data(bytes)) if bytes.len() > TUNNEL_BYTES => None,
-            _ => Some(*at_ms),
+            _ => Some(*at_us),
         }
     }
 
-    /// What the run's condition adds to the way of a packet that is sent now.
-    fn lasting_delay_ms(&mut self, number: u64, packet: &Packet) -> u64 {
-        let Pipe { from, to, .. } = self.pipes[&number];
-        match (self.condition, packet) {
-            (Some(Condition::Distant), _) => DISTANCE_MS,
-            (Some(Condition::Triangle), _) if [from, to].contains(&self.unlucky) => DISTANCE_MS,
-            (Some(Condition::ThinUplink), Packet::Data(bytes)) => {
-                let begins_us = self.uplinks_us[from].max(1000 * self.now_ms);
-                self.uplinks_us[from] = begins_us + bytes.len() as u64 * THIN_UPLINK_US_PER_BYTE;
-                self.uplinks_us[from] / 1000 - self.now_ms
-            }
-            _ => 0,
-        }
+    /// How long a packet that is sent now takes to leave its machine.
+    fn sending_us(&mut self, from: usize, packet: &Packet) -> u64 {
+        let Packet::Data(bytes) = packet else {
+            return 0;
+        };
+        let begins_us = self.uplinks_us[from].max(self.now_us);
+        self.uplinks_us[from] = begins_us + bytes.len() as u64 * self.speeds.uplink_us_per_byte;
+        self.uplinks_us[from] - self.now_us
     }
 
     fn send(&mut self, number: u64, packet: Packet) {
-        let jitter_ms = match (self.route(&self.pipes[&number]), &packet) {
+        let Pipe { from, to, .. } = self.pipes[&number];
+        let jitter_us = match (self.route(&self.pipes[&number]), &packet) {
             // A runtime that ends drops its sockets in an order that no seed determines.
             (_, Packet::Close) => 0,
-            (Route::Congested, _) => self.random.between(0, 500),
-            _ => self.random.between(0, self.latency_ms),
+            (Route::Congested, _) => self.random.between(0, 500_000),
+            _ => self.random.between(0, self.speeds.shortest_turn_us()),
         };
-        let at_ms =
-            self.now_ms + self.latency_ms + jitter_ms + self.lasting_delay_ms(number, &packet);
-        self.pipe(number).in_flight.push_back((at_ms, packet));
+        let way_us = self.sending_us(from, &packet) + self.speeds.least_delay_us(from, to);
+        let at_us = self.now_us + way_us + jitter_us;
+        self.pipe(number).in_flight.push_back((at_us, packet));
     }
 }
 

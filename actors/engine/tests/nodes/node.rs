@@ -5,15 +5,17 @@ use crate::disk::{Disk, DiskStore};
 use crate::network::addr_of;
 use crate::plan::Scenario;
 use crate::run::{Promise, Run};
+use crate::turnover::Standing;
 use actix::Arbiter;
 use ed25519_dalek::SigningKey;
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use tokio::sync::Notify;
+use tokio::task::JoinHandle;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::RECENT_CHANGES_MAX;
 use troupe_control::layout::LayoutParameters;
@@ -54,6 +56,7 @@ pub(crate) struct Node {
     pub(crate) slow_disk: SlowDisk,
     /// Set once it has started.
     pub(crate) engine: OnceCell<Engine>,
+    clients: RefCell<Vec<JoinHandle<()>>>,
     /// Stands for SIGTERM.
     pub(crate) stop: Notify,
     has_exited: Arc<AtomicBool>,
@@ -80,7 +83,7 @@ impl Node {
         let committer =
             CommitterActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
         let (slow_disk, committer) = SlowDisk::before(committer.recipient());
-        slow_disk.set_flush(run.plan.flush(machine));
+        slow_disk.set_flush(run.plan.speeds.flush(machine));
 
         let node = Rc::new(Node {
             run: Rc::clone(run),
@@ -91,6 +94,7 @@ impl Node {
             tcp: transport(run, machine, boot),
             slow_disk,
             engine: OnceCell::new(),
+            clients: RefCell::default(),
             stop: Notify::new(),
             has_exited,
         });
@@ -101,6 +105,11 @@ impl Node {
 
     pub(crate) fn has_exited(&self) -> bool {
         self.has_exited.load(Ordering::Relaxed)
+    }
+
+    /// Ends the clients of this process, in the middle of their calls.
+    pub(crate) fn dismiss_clients(&self) {
+        self.clients.take().iter().for_each(JoinHandle::abort);
     }
 
     async fn serve(self: Rc<Node>, committer: CommitterHandle, had_store: bool) {
@@ -124,10 +133,13 @@ impl Node {
             network.listen(self.machine),
         );
         let engine = self.engine.get_or_init(|| engine);
-        let clients = clients::spawn(&self.run, self.machine, engine);
+        if self.run.standing(self.machine) == Standing::Member {
+            let clients = clients::spawn(&self.run, self.machine, engine);
+            self.clients.replace(clients);
+        }
 
         self.stop.notified().await;
-        clients.iter().for_each(tokio::task::JoinHandle::abort);
+        self.dismiss_clients();
         engine.leave().await;
         self.tcp.stop().await;
         time_saver.stop().await;
@@ -192,7 +204,7 @@ impl Node {
     /// Stands for the store's thread. Its steps are small, so that crashes fall between them.
     async fn keep_checkpointing(self: Rc<Node>) {
         loop {
-            self.run.pause(4000).await;
+            self.run.pause(self.run.plan.checkpoint_pause_ms).await;
             let step = self.store.checkpoint_step(1 + self.run.draw(40) as usize);
             if matches!(step, Err(CommitError::Broken(_))) {
                 return self.has_exited.store(true, Ordering::Relaxed);
@@ -217,7 +229,7 @@ fn transport(run: &Run, machine: usize, boot: u64) -> Arc<Tcp> {
         timeouts: LinkTimeouts::default(),
         disk: Arc::new(|| DiskState::Writable),
         peers: (0..run.plan.nodes)
-            .filter(|other| *other != machine)
+            .filter(|other| *other != machine && run.standing(*other).is_in_service())
             .map(peer)
             .collect(),
         remembered: Vec::new(),

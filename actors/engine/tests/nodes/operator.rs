@@ -3,7 +3,9 @@
 use crate::clients::users::KEY;
 use crate::node::{Node, id_of};
 use crate::run::{Promise, Run};
+use crate::turnover::Standing;
 use std::rc::Rc;
+use troupe_base::clock::wall_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::ISSUED_AHEAD_MS_MAX;
 use troupe_control::layout::{NodeRole, ParameterChanges, StagedRole};
@@ -15,7 +17,8 @@ use troupe_transport::Transport;
 
 /// Applies the first layout, and creates the users' access key.
 pub(crate) async fn found(run: Rc<Run>, control: Control) {
-    let roles = (0..run.plan.nodes).map(|machine| role(machine, machine < run.plan.storage_nodes));
+    let stores = |machine| machine < run.plan.storage_nodes;
+    let roles = run.members().map(|machine| role(machine, stores(machine)));
     apply(&control, roles.collect(), None)
         .await
         .expect("no fault has begun");
@@ -39,12 +42,12 @@ pub(crate) fn create_key(id: KeyId) -> Command {
 
 /// Lets a random choice of the nodes store the shards. During a fault that may be refused.
 pub(crate) async fn change_layout(run: Rc<Run>, control: Control) {
-    let nodes = run.plan.nodes;
+    let nodes = run.members().len();
     let gateways: Vec<usize> = (run.plan.copies()..nodes)
         .map(|_| run.random().below(nodes + 1))
         .collect();
     let roles = (0..nodes).map(|machine| role(machine, !gateways.contains(&machine)));
-    let outcome = apply(&control, roles.collect(), None).await;
+    let outcome = apply(&control, roles.chain(removal(&run)).collect(), None).await;
     run.note(format_args!(
         "a layout with the gateways {gateways:?}: {outcome:?}"
     ));
@@ -52,7 +55,7 @@ pub(crate) async fn change_layout(run: Rc<Run>, control: Control) {
 
 /// Gives all shards to `copies` neighbouring machines, of which `first` leads.
 pub(crate) async fn move_shards(run: Rc<Run>, control: Control, first: usize, copies: usize) {
-    let nodes = run.plan.nodes;
+    let nodes = run.members().len();
     run.note(format_args!("{copies} copies, from machine {first} on"));
 
     let roles = (0..nodes).map(|step| role((first + step) % nodes, step < copies));
@@ -61,9 +64,38 @@ pub(crate) async fn move_shards(run: Rc<Run>, control: Control, first: usize, co
         leader_zones: Some([format!("zone{first}")].into()),
         ..ParameterChanges::default()
     };
-    if let Err(error) = apply(&control, roles.collect(), Some(parameters)).await {
+    let roles = roles.chain(removal(&run)).collect();
+    if let Err(error) = apply(&control, roles, Some(parameters)).await {
         run.fail(Promise::CallsAreServed, error);
     }
+}
+
+/// Makes one of the replicas the leader of all shards.
+pub(crate) async fn move_leaders(run: Rc<Run>, control: Control, leader: usize) {
+    run.note(format_args!("machine {leader} is to lead"));
+
+    let parameters = ParameterChanges {
+        leader_zones: Some([format!("zone{leader}")].into()),
+        ..ParameterChanges::default()
+    };
+    if let Err(error) = apply(&control, Vec::new(), Some(parameters)).await {
+        run.fail(Promise::CallsAreServed, error);
+    }
+}
+
+/// What the server does for `troupe repair trust-clock`. During a fault the cluster may fail to
+/// record it.
+pub(crate) async fn trust_clock(run: Rc<Run>, engine: Engine) {
+    let clock = engine.shards.time();
+    clock.trust();
+    engine.restart_future_durations();
+
+    let now = clock.now().current().unwrap_or_else(|_| wall_now());
+    let outcome = engine.record_clock_correction(now).await;
+    if outcome.is_ok() {
+        clock.accept_set_back(now);
+    }
+    run.note(format_args!("the clock is trusted: {outcome:?}"));
 }
 
 /// Whether the layout `version` has taken over at a node, which has deleted the shards that it lost.
@@ -86,11 +118,7 @@ fn unfinished(run: &Run, node: &Node, engine: &Engine) -> Option<&'static str> {
     let snapshot = engine.control.snapshot();
     let links = node.tcp.links();
     let members = engine.membership.members();
-    let peers = || {
-        (0..run.plan.nodes)
-            .filter(|it| *it != node.machine)
-            .map(id_of)
-    };
+    let peers = || run.members().filter(|it| *it != node.machine).map(id_of);
     let is_linked = |peer| links.get(&peer).is_some_and(|link| link.is_up);
     let is_up = |peer| members.state(peer) == MemberState::Up;
 
@@ -158,6 +186,12 @@ fn role(machine: usize, stores: bool) -> (NodeId, StagedRole) {
         tags: Vec::new(),
     };
     (id_of(machine), StagedRole::Assign(role))
+}
+
+/// The change that removes the last machine, if that is leaving.
+fn removal(run: &Run) -> Option<(NodeId, StagedRole)> {
+    let is_leaving = run.last_machine.get() == Standing::Leaving;
+    is_leaving.then(|| (id_of(run.plan.nodes - 1), StagedRole::Remove))
 }
 
 async fn apply(

@@ -12,6 +12,8 @@ const USAGE: &str = "the options are:
   --episodes NUMBER   how many happen; fewer make a failing run shorter
   --limits NAME       tiny or usual; by default the seed decides
   --pace NAME         busy or usual; by default the seed decides
+  --round-trip-us NUMBER, --flush-us NUMBER
+                      in microseconds; by default the seed decides
   --shards all        background work also visits the empty shards, which is far slower
   --search NUMBER     tries so many seeds, and prints a line for each in place of the trace";
 
@@ -25,6 +27,8 @@ pub(crate) struct Options {
     pub(crate) episodes: usize,
     pub(crate) has_tiny_limits: Option<bool>,
     pub(crate) is_busy: Option<bool>,
+    pub(crate) round_trip_us: Option<u64>,
+    pub(crate) flush_us: Option<u64>,
     pub(crate) maintains_all_shards: bool,
     pub(crate) search: Option<u64>,
 }
@@ -40,6 +44,8 @@ impl Options {
             episodes: 10,
             has_tiny_limits: None,
             is_busy: None,
+            round_trip_us: None,
+            flush_us: None,
             maintains_all_shards: false,
             search: None,
         }
@@ -58,6 +64,8 @@ impl Options {
                 ("--nodes", Ok(nodes @ 1..=5)) => options.nodes = Some(nodes as usize),
                 ("--episodes", Ok(count)) => options.episodes = count as usize,
                 ("--search", Ok(seeds)) => options.search = Some(seeds),
+                ("--round-trip-us", Ok(time_us @ 4..)) => options.round_trip_us = Some(time_us),
+                ("--flush-us", Ok(time_us)) => options.flush_us = Some(time_us),
                 ("--scenario", _) => options.scenario = named(&Scenario::ALL, value),
                 ("--workload", _) => options.workload = Some(named(&Workload::ALL, value)),
                 ("--limits", _) if matches!(value, "tiny" | "usual") => {
@@ -105,6 +113,12 @@ impl fmt::Display for Options {
         if let Some(is_busy) = self.is_busy {
             write!(f, " --pace {}", if is_busy { "busy" } else { "usual" })?;
         }
+        if let Some(time_us) = self.round_trip_us {
+            write!(f, " --round-trip-us {time_us}")?;
+        }
+        if let Some(time_us) = self.flush_us {
+            write!(f, " --flush-us {time_us}")?;
+        }
         if self.maintains_all_shards {
             write!(f, " --shards all")?;
         }
@@ -122,7 +136,7 @@ fn named<T: Copy + Debug>(all: &[T], name: &str) -> T {
 #[test]
 fn the_printed_options_name_the_same_run() {
     let text = "--scenario Days --seed 7 --nodes 2 --only Night,Sleep --workload Jobs \
-                --limits tiny --pace usual --shards all";
+                --limits tiny --pace usual --round-trip-us 6000 --flush-us 0 --shards all";
     let options = Options::parse(text);
     assert_eq!(options.only, [Event::Night, Event::Sleep]);
     assert_eq!(Options::parse(&options.to_string()), options);

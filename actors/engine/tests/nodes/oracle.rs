@@ -2,9 +2,14 @@
 
 use crate::durable;
 use crate::run::{Promise, Run};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ClusterTime;
+use troupe_base::limits::{
+    CLOCK_JUMP_MS_MIN, EXPIRY_IDLE_INTERVAL_MS, EXPIRY_PROMPT_ITEM_BYTES_MAX,
+};
+use troupe_base::process::cluster_time;
 use troupe_causality::{Dot, Expiry, Item};
 
 /// How much the nodes' turns may shift a time.
@@ -15,6 +20,10 @@ pub(crate) const LATE_MS_MAX: u64 = 15_000;
 
 /// How far a date from before a pause lags at least. Gossip that was on its way makes up the rest.
 const PAUSED_MS_MIN: u64 = 10_000;
+
+/// How long after its end a replica may begin to delete or to announce a value: it may be in the
+/// middle of a long pause, and it ignores a small difference of the clocks.
+const ANNOUNCED_AFTER_MS: u64 = EXPIRY_IDLE_INTERVAL_MS + CLOCK_JUMP_MS_MIN;
 
 /// A partition key and a sort key.
 pub(crate) type Key = (&'static str, &'static str);
@@ -32,6 +41,8 @@ pub(crate) struct ItemOracle {
     writes: BTreeMap<Key, Vec<Write>>,
     /// The write of each dot that was seen anywhere.
     dots: BTreeMap<Dot, (Key, usize)>,
+    /// The items that have been too large to be rewritten for each value that expires.
+    large: BTreeSet<Key>,
     promises: u64,
 }
 
@@ -44,6 +55,8 @@ struct Write {
     expires_ms: Option<u64>,
     /// What its node has made of that.
     expiry: Option<Expiry>,
+    /// By how much the clocks disagreed then. See [`ClusterTime::untrusted_ms`].
+    untrusted_ms: u64,
     /// The dot that it was first seen with.
     dot: Option<Dot>,
     /// Whether another write, whatever its outcome, had it in its token.
@@ -52,6 +65,19 @@ struct Write {
     kept_from: Option<u64>,
     /// The promise by which it was overwritten or refused.
     dead_from: Option<u64>,
+}
+
+/// How much too early a value may be hidden, if the clocks disagreed by `untrusted_ms` at its start.
+///
+/// `docs/design/expiry.md` states that limit for a second jump in the hour after a step back. To a
+/// machine that was paused, its own clock and that of a peer which it has not heard since look as if
+/// both had been set back.
+pub(crate) fn hidden_early_ms(run: &Run, untrusted_ms: u64) -> u64 {
+    if run.plan.pauses_a_machine() {
+        untrusted_ms
+    } else {
+        0
+    }
 }
 
 /// The writes whose values an item has.
@@ -95,6 +121,7 @@ impl ItemOracle {
             is_deletion,
             expires_ms,
             expiry,
+            untrusted_ms: cluster_time().untrusted_ms,
             ..Write::default()
         });
         writes.len() - 1
@@ -183,6 +210,43 @@ impl ItemOracle {
         }
     }
 
+    /// Checks the copy of a follower that has had time to learn all that happened before `moment`.
+    /// Call it within the follower's process, because it goes by that node's time.
+    pub(crate) fn check_expiries(&self, run: &Run, moment: Moment, key: Key, item: &Item<'_>) {
+        let now = cluster_time();
+        let earlier = |time: WallMs| {
+            let ago_ms = run.now_ms() - moment.ms + ANNOUNCED_AFTER_MS;
+            WallMs(time.0.saturating_sub(ago_ms))
+        };
+        let then = ClusterTime {
+            earliest: earlier(now.earliest),
+            latest: now.latest.map(earlier),
+            ..now
+        };
+
+        // `docs/design/expiry.md` states two limits: for a large item, and for a value during whose
+        // life the disagreement of the clocks has changed.
+        if self.large.contains(&key) {
+            return;
+        }
+        let is_announced = |number: usize| {
+            let at_start_ms = self.writes[&key][number].untrusted_ms;
+            at_start_ms.abs_diff(now.untrusted_ms) <= CLOCK_JUMP_MS_MIN
+        };
+
+        let mut shown = item.borrowed();
+        shown.expire(then);
+        let live = numbers(&shown);
+        for number in numbers(item) {
+            if !live.contains(&number) && is_announced(number) {
+                run.fail(
+                    Promise::ExpiriesAreReported,
+                    format_args!("{key:?}: {number} has expired"),
+                );
+            }
+        }
+    }
+
     /// Checks that `item` honours every promise that was made before `moment`.
     pub(crate) fn check_copy(&mut self, run: &Run, moment: Moment, key: Key, item: &Item<'_>) {
         self.check_state(run, key, item);
@@ -207,6 +271,11 @@ impl ItemOracle {
 
     /// Checks what holds for any state of an item, however stale it is.
     pub(crate) fn check_state(&mut self, run: &Run, key: Key, item: &Item<'_>) {
+        let bytes = item.siblings().filter_map(|(_, value)| value.bytes());
+        if bytes.map(<[u8]>::len).sum::<usize>() > EXPIRY_PROMPT_ITEM_BYTES_MAX {
+            self.large.insert(key);
+        }
+
         let values = numbers(item);
         for (dot, number) in dotted(item) {
             let owner = *self.dots.entry(dot).or_insert((key, number));
@@ -272,8 +341,9 @@ impl Write {
             return false;
         }
 
-        let may_have_come =
-            |at_ms| at_ms <= run.now_ms() + EARLY_MS_MAX + run.plan.clock_spread_ms();
+        let hidden_early_ms = hidden_early_ms(run, self.untrusted_ms);
+        let early_ms = EARLY_MS_MAX + run.plan.clock_spread_ms() + hidden_early_ms;
+        let may_have_come = |at_ms| at_ms <= run.now_ms() + early_ms;
         !(self.is_deletion || self.may_be_overwritten || self.expires_ms.is_some_and(may_have_come))
     }
 }

@@ -3,15 +3,21 @@
 //! Each seed has only a few kinds of events and of clients. Those then meet in many orders, and no
 //! other kind hides what they do (Groce and others, "Swarm Testing", 2012).
 
+use crate::clients::items::{NOTES, PARTITIONS, SESSIONS};
 use crate::limits::TinyLimits;
 use crate::options::Options;
+use crate::speeds::{Speeds, of_any_magnitude};
 use std::ops::Range;
-use std::time::Duration;
-use troupe_base::limits::TOMBSTONE_DELAY_MS_DEFAULT;
+use troupe_base::limits::{CLOCK_START_GAP_MS_MAX, TOMBSTONE_DELAY_MS_DEFAULT};
 use troupe_test_kit::random::Random;
 
-const HOUR_MS: i64 = 3_600_000;
-const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
+const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const YEAR_MS: u64 = 365 * 24 * HOUR_MS;
+
+/// The largest error that a majority of the clocks may have. A step from one such error to the
+/// opposite one is still a correction, for which no call is refused.
+const COMMON_ERROR_MS_MAX: u64 = 295_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Scenario {
@@ -23,7 +29,8 @@ pub(crate) enum Scenario {
     /// One fault after the other, while clients send only transactions, and may not wait long.
     /// The layout makes the first machine their leader.
     Takeovers,
-    /// Values expire in a cluster, while one of its clocks is wrong by any amount.
+    /// Values expire in a cluster, while one of its clocks is wrong by any amount, or all are by
+    /// minutes.
     Clocks,
     /// All disks go back, between steps that lose nothing. See `history`.
     Rollbacks,
@@ -40,24 +47,30 @@ pub(crate) enum Workload {
     Access,
     Listeners,
     Counter,
+    Locks,
 }
 
 /// What holds from the first message of a run to its last check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Condition {
-    /// A round trip takes 100 ms more.
-    Distant,
-    /// Only those of the unlucky machine do.
+    /// The round trips of the unlucky machine are longer than the others.
     Triangle,
-    /// Each machine sends 2 Mbit/s.
+    /// Each machine sends 2 to 8 Mbit/s.
     ThinUplink,
-    /// A flush takes 100 ms.
-    SlowFlush,
-    /// Only that of the unlucky machine does.
+    /// The flushes of the unlucky machine are slower than the others.
     OneSlowFlush,
     /// The clock of the unlucky machine is wrong by an hour.
     OneClockAhead,
     OneClockBehind,
+}
+
+/// What becomes of the last machine, if it is not a member throughout.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Turnover {
+    /// It is switched on for the first layout change.
+    Joins,
+    /// A layout change removes it, and then it is switched off.
+    Leaves,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,9 +86,9 @@ pub(crate) enum Event {
     /// The folder is replaced by a copy from the beginning of the run.
     OlderDisk,
     Hang,
-    /// A wall clock is wrong by minutes for a while.
+    /// One wall clock steps by seconds or minutes and later returns, or all do together.
     WrongClock,
-    /// The unlucky machine's is, by seconds, an hour or a year.
+    /// The unlucky machine's does, by anything from seconds to a year.
     ClockJump,
     /// The unlucky machine stands still with both its clocks, until its links are lost. For a
     /// while it then lacks one peer, and its clock is not set.
@@ -87,10 +100,14 @@ pub(crate) enum Event {
     /// Other nodes are to store the shards.
     LayoutChange,
     Restart,
-    /// All nodes are stopped, and switched off for eight hours.
+    /// All nodes are stopped, and switched off for minutes or hours.
     Night,
-    /// One machine is suspended for a while, or all are for eight hours.
+    /// One machine is suspended for a while, or all are for minutes or hours.
     Sleep,
+    /// Both clocks of all machines advance by about an hour, in one step.
+    Hour,
+    /// An operator runs `trust-clock` at one node or all, unless its clock is wrong.
+    TrustClock,
     /// Clocks that have been minutes behind are set right.
     ClockForward,
     /// Clocks that have been minutes ahead are set right.
@@ -138,6 +155,8 @@ impl Scenario {
                 Restart,
                 Night,
                 Sleep,
+                Hour,
+                TrustClock,
                 ClockForward,
                 ClockBack,
                 MovedFolder,
@@ -155,6 +174,9 @@ impl Scenario {
             Scenario::Rollbacks => &[],
             Scenario::Clocks => &[
                 ClockJump,
+                WrongClock,
+                Hour,
+                TrustClock,
                 PausedMachine,
                 Crash,
                 Restart,
@@ -180,7 +202,7 @@ impl Scenario {
         match self {
             Scenario::Faults | Scenario::Days => &Workload::ALL,
             Scenario::Takeovers => &[Workload::Transfers],
-            Scenario::Clocks => &[Workload::Sessions],
+            Scenario::Clocks => &[Workload::Sessions, Workload::Listeners, Workload::Locks],
             Scenario::Rollbacks => &[],
         }
     }
@@ -188,17 +210,23 @@ impl Scenario {
     /// Half of the runs have none.
     fn draw_condition(self, nodes: usize, random: &mut Random) -> Option<Condition> {
         use Condition::*;
-        let mut conditions = vec![Distant, Triangle, ThinUplink, SlowFlush, OneSlowFlush];
+        let mut conditions = vec![Triangle, ThinUplink, OneSlowFlush];
         if self == Scenario::Faults && nodes >= 3 {
             conditions.extend([OneClockAhead, OneClockBehind]);
         }
         let has_one = self != Scenario::Takeovers && random.percent(50);
         has_one.then(|| *random.pick(&conditions))
     }
+
+    /// Three machines stay, so that each shard keeps its copies.
+    fn draw_turnover(self, nodes: usize, random: &mut Random) -> Option<Turnover> {
+        let turnover = *random.pick(&[None, Some(Turnover::Joins), Some(Turnover::Leaves)]);
+        turnover.filter(|_| nodes > 3 && matches!(self, Scenario::Faults | Scenario::Days))
+    }
 }
 
 impl Workload {
-    pub(crate) const ALL: [Workload; 8] = [
+    pub(crate) const ALL: [Workload; 9] = [
         Workload::Notes,
         Workload::Subscribers,
         Workload::Sessions,
@@ -207,6 +235,7 @@ impl Workload {
         Workload::Access,
         Workload::Listeners,
         Workload::Counter,
+        Workload::Locks,
     ];
 }
 
@@ -240,6 +269,8 @@ pub(crate) struct Episode {
     pub(crate) peer: usize,
     /// How far the wall clock is ahead, if it happens to one.
     pub(crate) clock_error_ms: i64,
+    /// How much time passes without turns, if it happens to all machines.
+    pub(crate) skipped_ms: u64,
     /// Counted without nights and pauses, and without the time that nodes take to stop.
     pub(crate) time_ms: Range<u64>,
 }
@@ -250,16 +281,23 @@ pub(crate) struct Plan {
     pub(crate) nodes: usize,
     /// The first so many nodes begin with a capacity, and the others as gateways.
     pub(crate) storage_nodes: usize,
-    pub(crate) latency_ms: u64,
-    flush_ms: u64,
+    pub(crate) turnover: Option<Turnover>,
+    pub(crate) speeds: Speeds,
+    /// For how long all machines were switched off before the run, if it begins in the hour in which
+    /// their clocks are untrusted.
+    pub(crate) stopped_before_ms: Option<u64>,
     /// Only this machine loses data, or has a clock that is far off: nothing is promised about two.
     pub(crate) unlucky: usize,
     pub(crate) condition: Option<Condition>,
     pub(crate) workloads: Vec<Workload>,
+    /// The partitions that range polls and watches follow.
+    pub(crate) followed: &'static [&'static str],
     /// One workload meets one or two kinds of events, with a tenth of the usual pauses.
     pub(crate) is_busy: bool,
     pub(crate) limits: TinyLimits,
     pub(crate) tombstone_delay_ms: u64,
+    /// The longest pause between two steps of a checkpoint.
+    pub(crate) checkpoint_pause_ms: u64,
     /// Whether the nodes also compare and sweep the shards that stay empty, as real ones do.
     pub(crate) maintains_all_shards: bool,
     pub(crate) episodes: Vec<Episode>,
@@ -269,18 +307,26 @@ impl Plan {
     pub(crate) fn draw(options: &Options, random: &mut Random) -> Plan {
         let scenario = options.scenario;
         let nodes = options.nodes.unwrap_or(*random.pick(scenario.sizes()));
+        let unlucky = random.below(nodes.min(3));
+        let condition = scenario.draw_condition(nodes, random);
+        let stop_ms = of_any_magnitude(random, CLOCK_START_GAP_MS_MAX + 1..=30 * 24 * HOUR_MS);
+        let short_delay_ms = random.between(10_000, 30_000);
+        let workload_count = if scenario == Scenario::Clocks { 1 } else { 2 };
         let mut plan = Plan {
             scenario,
             nodes,
             storage_nodes: nodes.min(3 + random.below(3)),
-            latency_ms: *random.pick(&[4, 8, 15]),
-            flush_ms: *random.pick(&[0, 3, 15]),
-            unlucky: random.below(nodes.min(3)),
-            condition: scenario.draw_condition(nodes, random),
-            workloads: some_of(scenario.workloads().to_vec(), 2, random),
+            turnover: scenario.draw_turnover(nodes, random),
+            speeds: Speeds::draw(options, condition, unlucky, random),
+            stopped_before_ms: random.percent(30).then_some(stop_ms),
+            unlucky,
+            condition,
+            workloads: some_of(scenario.workloads().to_vec(), workload_count, random),
+            followed: *random.pick::<&[&str]>(&[&[NOTES], &[SESSIONS], &PARTITIONS, &PARTITIONS]),
             is_busy: false,
             limits: TinyLimits::default(),
-            tombstone_delay_ms: *random.pick(&[10_000, TOMBSTONE_DELAY_MS_DEFAULT]),
+            tombstone_delay_ms: *random.pick(&[short_delay_ms, TOMBSTONE_DELAY_MS_DEFAULT]),
+            checkpoint_pause_ms: of_any_magnitude(random, 1000..=16_000),
             maintains_all_shards: options.maintains_all_shards,
             episodes: Vec::new(),
         };
@@ -366,6 +412,11 @@ impl Plan {
             Scenario::Days | Scenario::Takeovers | Scenario::Rollbacks => {}
         }
         events.retain(is_possible);
+
+        // The date of a value could not show whether a pause or a common step has made it early.
+        if events.contains(&Event::PausedMachine) {
+            events.retain(|event| *event != Event::WrongClock);
+        }
         events
     }
 
@@ -380,19 +431,29 @@ impl Plan {
             _ => random.below(self.nodes),
         };
         let hits_all = match event {
-            _ if self.scenario == Scenario::Clocks => false,
-            Event::Night => true,
-            Event::Sleep | Event::ClockForward | Event::ClockBack => random.percent(50),
+            Event::Night | Event::Hour => true,
+            Event::TrustClock => random.percent(50),
+            _ if self.scenario == Scenario::Clocks => event == Event::WrongClock,
+            Event::Sleep | Event::WrongClock | Event::ClockForward | Event::ClockBack => {
+                random.percent(50)
+            }
             Event::PowerCut | Event::Restart | Event::Congestion => random.percent(25),
             _ => false,
         };
 
-        let minutes_ms = random.between(70_000, 240_000).cast_signed();
+        let error_ms_max = *random.pick(&[10_000, COMMON_ERROR_MS_MAX, COMMON_ERROR_MS_MAX]);
+        let error_ms = random.between(2000, error_ms_max).cast_signed();
+        let sign = *random.pick(&[1, -1]);
         let clock_error_ms = match event {
-            Event::ClockBack => minutes_ms,
-            Event::ClockForward => -minutes_ms,
-            Event::WrongClock => *random.pick(&[minutes_ms, -minutes_ms]),
-            Event::ClockJump => random.pick(&[5000, HOUR_MS, YEAR_MS]) * random.pick(&[1, -1]),
+            Event::ClockBack => error_ms,
+            Event::ClockForward => -error_ms,
+            Event::WrongClock => sign * error_ms,
+            Event::ClockJump => sign * of_any_magnitude(random, 2000..=YEAR_MS).cast_signed(),
+            _ => 0,
+        };
+        let skipped_ms = match event {
+            Event::Night | Event::Sleep => of_any_magnitude(random, MINUTE_MS..=16 * HOUR_MS),
+            Event::Hour => random.between(HOUR_MS / 2, 3 * HOUR_MS / 2),
             _ => 0,
         };
 
@@ -438,6 +499,7 @@ impl Plan {
             },
             peer: (machine + 1 + random.below(self.nodes.max(2) - 1)) % self.nodes,
             clock_error_ms,
+            skipped_ms,
             time_ms: begins_ms..begins_ms + lasts_ms,
         }
     }
@@ -453,27 +515,11 @@ impl Plan {
         }
     }
 
-    /// The time of a flush on a sound disk.
-    pub(crate) fn flush(&self, machine: usize) -> Duration {
-        Duration::from_millis(match self.condition {
-            Some(Condition::SlowFlush) => 100,
-            Some(Condition::OneSlowFlush) if machine == self.unlucky => 100,
-            _ => self.flush_ms,
-        })
-    }
-
-    pub(crate) fn has_slow_flushes(&self) -> bool {
-        matches!(
-            self.condition,
-            Some(Condition::SlowFlush | Condition::OneSlowFlush)
-        )
-    }
-
     /// How far a clock is ahead apart from all episodes.
     pub(crate) fn lasting_clock_error_ms(&self, machine: usize) -> i64 {
         match self.condition {
-            Some(Condition::OneClockAhead) if machine == self.unlucky => HOUR_MS,
-            Some(Condition::OneClockBehind) if machine == self.unlucky => -HOUR_MS,
+            Some(Condition::OneClockAhead) if machine == self.unlucky => HOUR_MS.cast_signed(),
+            Some(Condition::OneClockBehind) if machine == self.unlucky => -HOUR_MS.cast_signed(),
             _ => 0,
         }
     }
@@ -532,6 +578,11 @@ impl Plan {
     }
 
     /// Whether a clock may be untrusted, so that expired values are deleted late.
+    pub(crate) fn delays_deletions(&self) -> bool {
+        self.stopped_before_ms.is_some() || self.upsets_clocks()
+    }
+
+    /// Whether a clock may be wrong, or seem so to a node.
     pub(crate) fn upsets_clocks(&self) -> bool {
         let upsets = |it: &Episode| {
             it.clock_error_ms != 0

@@ -1,9 +1,10 @@
 //! What the replicas' stores must hold once the clients have left.
 
-use crate::clients::{items, partitions};
+use crate::clients::{items, locks, partitions};
 use crate::disk::DiskStore;
 use crate::durable::check_outcomes;
 use crate::node::id_of;
+use crate::plan::Workload;
 use crate::replica::{audit, state, stored};
 use crate::run::Run;
 use std::sync::Arc;
@@ -12,21 +13,27 @@ use troupe_base::limits::TOMBSTONE_DELAY_MS_DEFAULT;
 use troupe_control::layout::Layout;
 use troupe_test_engines::partition;
 
-/// Names some work that anti-entropy or the garbage collection still has to do.
-pub(crate) fn unfinished(run: &Run, layout: &Layout) -> Option<String> {
+/// Names some work that anti-entropy or the garbage collection still has to do. The deletion of
+/// expired values `may_lag` while a clock is untrusted, which lasts up to an hour.
+pub(crate) fn unfinished(run: &Run, layout: &Layout, may_lag: bool) -> Option<String> {
     partitions()
-        .find_map(|name| difference(run, layout, name))
-        .or_else(|| garbage(run))
+        .find_map(|name| difference(run, layout, name, may_lag && expires(run, name)))
+        .or_else(|| garbage(run, may_lag))
 }
 
-fn difference(run: &Run, layout: &Layout, name: &str) -> Option<String> {
+/// Whether the partition has values that expire.
+fn expires(run: &Run, name: &str) -> bool {
+    let has_locks = run.plan.workloads.contains(&Workload::Locks);
+    name == items::SESSIONS || (has_locks && name == locks::LOCK.0)
+}
+
+fn difference(run: &Run, layout: &Layout, name: &str, may_lag: bool) -> Option<String> {
     let mut states = Vec::new();
     for (machine, store) in run.stores.borrow().iter() {
         let state = state(store, name);
         if layout.is_holder(id_of(*machine), partition(name).shard()) {
             // Each replica deletes expired values by itself, and none before its own clock has
             // reached them. That changes the counters, but not the digest.
-            let may_lag = name == items::SESSIONS && run.plan.upsets_clocks();
             states.push((state.digest, (!may_lag).then_some(state.counters)));
         } else if state.rows > 0 {
             return Some(format!("node {machine} still has rows of {name}"));
@@ -36,21 +43,19 @@ fn difference(run: &Run, layout: &Layout, name: &str) -> Option<String> {
     differs.then(|| format!("the replicas of {name} have {states:?}"))
 }
 
-fn garbage(run: &Run) -> Option<String> {
+fn garbage(run: &Run, may_lag: bool) -> Option<String> {
     let collects = run.plan.tombstone_delay_ms < TOMBSTONE_DELAY_MS_DEFAULT;
-    // A node whose clock is untrusted deletes up to an hour late.
-    let due = if run.plan.upsets_clocks() {
-        WallMs(0)
-    } else {
-        run.true_wall()
-    };
+    let due = if may_lag { WallMs(0) } else { run.true_wall() };
 
     for (machine, store) in run.stores.borrow().iter() {
         let item = stored(store, items::LAST_DELETED);
         if collects && item.sibling_count() > 0 && item.is_tombstone() {
             return Some(format!("node {machine} has not collected {item:?}"));
         }
-        for key in items::keys_of(items::SESSIONS) {
+        for key in items::keys_of(items::SESSIONS)
+            .into_iter()
+            .chain([locks::LOCK])
+        {
             if stored(store, key).expire(due) {
                 return Some(format!("node {machine} has expired values of {key:?}"));
             }

@@ -5,10 +5,13 @@ use crate::clients::Oracles;
 use crate::disk::DiskStore;
 use crate::network::Network;
 use crate::plan::Plan;
+use crate::speeds::of_any_magnitude;
 use crate::trace;
+use crate::turnover::Standing;
 use std::cell::{Cell, OnceCell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::clock::WallMs;
@@ -46,14 +49,18 @@ pub(crate) enum Promise {
     TransactionsAreSerial,
     /// No job is lost, no lease is given twice, and a finished job does not return.
     JobsAreDone,
-    /// No job is taken before its delay or its lease is over.
+    /// No job is taken before its delay or its lease is over, and no lock before its time to live.
     LeasesLast,
+    /// A transaction is refused if it does not fit its quota, and only then. It stores nothing.
+    QuotasHold,
     /// A graceful restart leaves no outcome of a transaction unknown.
     OutcomesAreKnown,
     /// No node admits credentials that were revoked a minute ago.
     RevocationsHold,
     /// A watch gets ready after a bounded number of pages.
     WatchesCatchUp,
+    /// A range poll or a watch learns of the end of each value that reads no longer show.
+    ExpiriesAreReported,
     /// A subscriber that has seen what the cluster lacks is told `lost` before anything else.
     LossIsReported,
     /// No other subscriber is, and a copy that peers confirm signs no user out.
@@ -82,6 +89,13 @@ pub(crate) enum Phase {
     Resting,
 }
 
+/// What a layout change moves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Moving {
+    Shards,
+    Leaders,
+}
+
 pub(crate) struct Run {
     pub(crate) plan: Plan,
     pub(crate) network: Network,
@@ -91,13 +105,15 @@ pub(crate) struct Run {
     pub(crate) phase: Cell<Phase>,
     /// When the next episode begins or ends.
     pub(crate) next_event_ms: Cell<u64>,
-    /// Whether a settled cluster is changing its layout. Clients then hardly pause.
-    pub(crate) is_moving: Cell<bool>,
+    /// Set while a settled cluster changes its layout. Clients then hardly pause.
+    pub(crate) moving: Cell<Option<Moving>>,
+    /// Whether the last machine belongs to the cluster. The others always do.
+    pub(crate) last_machine: Cell<Standing>,
     /// When the unlucky machine last lost its disk, or got an older one.
     pub(crate) last_loss_ms: Cell<Option<u64>>,
     /// The first promise that was broken, and how.
     pub(crate) broken: OnceCell<(Promise, String)>,
-    now_ms: Cell<u64>,
+    now_us: Cell<u64>,
     random: RefCell<Random>,
 }
 
@@ -105,35 +121,44 @@ impl Run {
     pub(crate) fn new(plan: Plan, mut random: Random) -> Run {
         Run {
             network: Network::new(random.next(), &plan),
+            last_machine: Cell::new(Standing::at_first(&plan)),
             plan,
             oracles: Oracles::default(),
             stores: RefCell::default(),
             phase: Cell::new(Phase::Founding),
             next_event_ms: Cell::new(0),
-            is_moving: Cell::new(false),
+            moving: Cell::new(None),
             last_loss_ms: Cell::new(None),
             broken: OnceCell::new(),
-            now_ms: Cell::new(0),
+            now_us: Cell::new(0),
             random: RefCell::new(random),
         }
     }
 
     /// The true time from the start of the run to that of the present turn.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.now_ms.get()
+        self.now_us() / 1000
+    }
+
+    pub(crate) fn now_us(&self) -> u64 {
+        self.now_us.get()
     }
 
     pub(crate) fn true_wall(&self) -> WallMs {
         WallMs(FIRST_WALL_MS + self.now_ms())
     }
 
-    pub(crate) fn advance(&self, ms: u64) {
-        self.now_ms.set(self.now_ms() + ms);
+    pub(crate) fn advance_us(&self, time_us: u64) {
+        self.now_us.set(self.now_us() + time_us);
         trace::set_time(self.now_ms());
     }
 
     pub(crate) fn is_settled(&self) -> bool {
         self.phase.get() == Phase::Settled
+    }
+
+    pub(crate) fn is_moving(&self) -> bool {
+        self.moving.get().is_some()
     }
 
     pub(crate) fn random(&self) -> RefMut<'_, Random> {
@@ -143,6 +168,11 @@ impl Run {
     /// One of `0..bound`.
     pub(crate) fn draw(&self, bound: u64) -> u64 {
         self.random().next() % bound
+    }
+
+    /// See [`of_any_magnitude`].
+    pub(crate) fn draw_magnitude(&self, range: RangeInclusive<u64>) -> u64 {
+        of_any_magnitude(&mut self.random(), range)
     }
 
     pub(crate) fn pick<T: Copy>(&self, from: &[T]) -> T {

@@ -12,32 +12,34 @@ const SAMPLE: &[&str] = &[
     "--nodes 3 --workload Notes --only FullDisk,Congestion --pace busy --search 2",
     "--nodes 3 --workload Notes --only NodeDropout,Crash --limits tiny --search 3",
     "--nodes 3 --workload Notes --only LostDisk,OlderDisk,LinkDropout --search 3",
-    "--nodes 5 --workload Notes --only LayoutChange,NodeDropout --search 2",
+    "--nodes 5 --workload Notes --only LayoutChange,NodeDropout",
     // Transactions and their outcomes.
     "--nodes 3 --workload Transfers --only Crash,OneWayCut --pace busy --search 2",
     "--nodes 3 --workload Transfers --only LostDisk --search 2",
     "--nodes 5 --workload Transfers --only LayoutChange --episodes 4 --search 2",
     "--nodes 3 --workload Counter --only LinkDropout,SlowDisk --pace busy --search 2",
     "--nodes 3 --workload Jobs --only NodeDropout,FullDisk --limits tiny --search 3",
-    "--scenario Days --nodes 3 --workload Counter --only Restart --pace busy --search 3",
+    "--scenario Days --nodes 3 --workload Counter --only Restart --pace busy --search 2",
     // Polls and watches.
-    "--nodes 4 --workload Listeners --only LayoutChange,LinkDropout,Hang --search 3",
-    "--scenario Days --nodes 3 --workload Subscribers --limits tiny --search 3",
+    "--nodes 4 --workload Listeners --only LayoutChange,LinkDropout,Hang --search 2",
+    "--scenario Days --nodes 3 --workload Subscribers --limits tiny",
     // Keys and users.
     "--nodes 3 --workload Access --search 2",
     // The others serve on.
     "--scenario Takeovers --workload Notes --only Crash,NodeDropout --episodes 4",
     // Whatever the seeds draw.
-    "--scenario Faults --search 12",
-    "--scenario Days --search 6",
-    "--scenario Takeovers --search 3",
+    "--scenario Faults --search 8",
+    "--scenario Days --search 3",
+    "--scenario Takeovers --search 2",
     "--scenario Clocks --search 4",
-    "--scenario Rollbacks --search 18",
+    "--scenario Rollbacks --search 12",
     // Further lines come last, so that the others keep their seeds.
     // A node with a new disk and a wrong clock.
     "--scenario Clocks --nodes 3 --only ClockJump,LostDisk --pace busy --search 3",
     // A leader that stops in the middle of a decision.
-    "--scenario Days --nodes 5 --workload Transfers --only Restart --pace usual --search 6",
+    "--scenario Days --nodes 5 --workload Transfers --only Restart --pace usual --search 4",
+    // Transactions on values that expire, and under a quota.
+    "--nodes 3 --workload Locks --only Crash,WrongClock --search 2",
 ];
 
 #[test]

@@ -10,9 +10,6 @@ use troupe_engine::Engine;
 /// What `docs/reference/guarantees.md` allows for each fault.
 const FAULT_MS: u64 = 5000;
 
-/// What it adds: five undisturbed transactions, on the slowest links and disks of the scenario.
-const FIVE_TRANSACTIONS_MS: u64 = 5 * 300;
-
 /// The part of [`FAULT_MS`] that a fault may cost later, when a disk's probation ends and its
 /// node leads again. That can fall into the next fault.
 const RETURN_MS: u64 = FAULT_MS / 2;
@@ -44,12 +41,14 @@ impl Takeover {
         self.check_failures(run);
         self.note_returns(run, machines);
 
+        // The guarantee adds the time of five undisturbed transactions.
+        let usual_ms = 5 * run.plan.speeds.transaction_ms();
         let event = self.fault.event;
         for (machine, since_ms) in run.oracles.bank.borrow().waiting() {
             // Both ends of one cut link still reach a majority.
             let is_victim = self.fault.machines.contains(&machine) && event != Event::LinkDropout;
             let waited_ms = run.now_ms() - since_ms.max(self.began_ms);
-            if is_victim || waited_ms <= FIVE_TRANSACTIONS_MS {
+            if is_victim || waited_ms <= usual_ms {
                 continue;
             }
 
@@ -65,10 +64,10 @@ impl Takeover {
             calls.insert(since_ms, waited_ms);
             let is_late = if event == Event::WrongMtu {
                 // It is one fault for each of two links, at that link's first large packet.
-                calls.values().sum::<u64>() > 2 * FAULT_MS + FIVE_TRANSACTIONS_MS
+                calls.values().sum::<u64>() > 2 * FAULT_MS + usual_ms
             } else {
                 // After the takeover, a sound leader serves at the usual pace.
-                run.now_ms() > self.began_ms + FAULT_MS + FIVE_TRANSACTIONS_MS
+                run.now_ms() > self.began_ms + FAULT_MS + usual_ms
             };
             if is_late {
                 let waits = calls.values();

@@ -3,8 +3,8 @@
 use crate::disk::Disk;
 use crate::machine::{Machine, Pause};
 use crate::network::Route;
-use crate::plan::{Episode, Event, Scenario};
-use crate::run::{Phase, Promise, Run};
+use crate::plan::{Episode, Event, Scenario, Turnover, Workload};
+use crate::run::{Moving, Phase, Promise, Run};
 use crate::takeover::Takeover;
 use crate::{clients, operator, rest, trace};
 use std::cell::RefCell;
@@ -12,22 +12,29 @@ use std::error::Error;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
+use troupe_base::limits::CLOCK_UNTRUSTED_MS;
+use troupe_control::Control;
 use troupe_engine::Engine;
 use troupe_test_kit::disk::space::Space;
 
 /// The longest turn. What a node sends arrives after its turn, so this adds to the latency.
-const TURN_MS_MAX: u64 = 40;
+pub(crate) const TURN_US_MAX: u64 = 40_000;
 
 /// The same while no client calls.
-const IDLE_TURN_MS_MAX: u64 = 100;
+const IDLE_TURN_US_MAX: u64 = 100_000;
 
-const MINUTE_MS: u64 = 60_000;
-const NIGHT_MS: u64 = 8 * 60 * MINUTE_MS;
+pub(crate) const MINUTE_MS: u64 = 60_000;
 const PAUSE_MS: u64 = 16_000;
 
 /// From the backup to the first episode. By then the peers have saved that the node is ahead of
 /// its backup. Before that, nobody could notice a restore.
 pub(crate) const BACKUP_AGE_MS: u64 = 8000;
+
+/// The longest time from the start of one node to that of the next.
+const START_GAP_MS_MAX: u64 = 200;
+
+/// How often a settled cluster gets other leaders. Each change opens a race for a moment only.
+const LEADER_CHANGES: usize = 3;
 
 /// How long every call must succeed.
 const SETTLED_MS: u64 = 10_000;
@@ -36,12 +43,14 @@ const SETTLED_MS: u64 = 10_000;
 pub(crate) const REPAIR_MS_MAX: u64 = 10 * MINUTE_MS;
 
 pub(crate) struct World {
-    run: Rc<Run>,
+    pub(crate) run: Rc<Run>,
     pub(crate) machines: Vec<Machine>,
     backups: Vec<Disk>,
     takeover: Option<Takeover>,
+    /// When the network has last delivered something.
+    delivered_us: u64,
     /// The time that has passed in turns, and so without nights.
-    pub(crate) simulated_ms: u64,
+    pub(crate) simulated_us: u64,
 }
 
 impl World {
@@ -53,7 +62,8 @@ impl World {
                 .collect(),
             backups: Vec::new(),
             takeover: None,
-            simulated_ms: 0,
+            delivered_us: 0,
+            simulated_us: 0,
         }
     }
 
@@ -75,6 +85,7 @@ impl World {
         self.machines.iter_mut().for_each(Machine::start);
         if self.run.plan.scenario == Scenario::Faults {
             self.enter(Phase::Repairing);
+            self.finish_turnover()?;
             self.wait(REPAIR_MS_MAX, Promise::CallsAreServed, World::alarm)?;
         }
 
@@ -92,34 +103,50 @@ impl World {
         self.enter(Phase::Settled);
         self.pass(SETTLED_MS)?;
         if self.run.plan.scenario == Scenario::Days && self.run.plan.nodes > 1 {
-            // With fewer copies, a change can replace all replicas of a shard.
-            let copies = self.run.plan.copies();
-            let fewer = 1 + self.run.random().below(copies);
-            let first = (self.run.plan.nodes - fewer).max(1);
-            self.move_shards(first, fewer)?;
-            self.move_shards(0, copies)?;
+            self.move_shards_twice()?;
+            self.move_leaders()?;
         }
 
         self.enter(Phase::Resting);
-        self.wait(SETTLED_MS, Promise::CallsAreServed, |world| {
+        let patience_ms = SETTLED_MS * self.run.plan.speeds.lag_max().as_millis() as u64 / 1000;
+        self.wait(patience_ms, Promise::CallsAreServed, |world| {
             world.run.oracles.open_calls()
         })?;
+        self.rest()
+    }
+
+    /// Waits until the replicas have nothing left to do, and checks what they hold.
+    fn rest(&mut self) -> Option<()> {
+        let run = Rc::clone(&self.run);
         let layout = self.machines[0]
             .with_engine(|engine| engine.replicas.layout())
             .expect("it has no alarm");
-        self.wait(REPAIR_MS_MAX, Promise::ReplicasConverge, |world| {
-            rest::unfinished(&world.run, &layout)
+        let may_lag = run.plan.delays_deletions();
+        self.wait(REPAIR_MS_MAX, Promise::ReplicasConverge, |_| {
+            rest::unfinished(&run, &layout, may_lag)
         })?;
-        rest::check(&self.run, &layout);
-        Some(())
+        rest::check(&run, &layout);
+
+        // The deletions that were held back follow once the clocks are trusted, if all are right.
+        if !may_lag || run.plan.lasting_clock_error_ms(run.plan.unlucky) != 0 {
+            return Some(());
+        }
+        if run.draw(2) == 0 {
+            self.skip(CLOCK_UNTRUSTED_MS);
+        } else {
+            run.members().for_each(|number| self.trust_clock(number));
+        }
+        self.wait(MINUTE_MS, Promise::ReplicasConverge, |_| {
+            rest::unfinished(&run, &layout, false)
+        })
     }
 
     pub(crate) fn found(&mut self) -> Option<()> {
-        self.machines.iter_mut().for_each(Machine::start);
+        self.start(0..self.machines.len())?;
         self.wait(MINUTE_MS, Promise::CallsAreServed, |world| {
             let serves =
                 |it: &Machine| it.with_engine(|engine| engine.control.serves()) == Some(true);
-            (!world.machines.iter().all(serves)).then(|| "the nodes have not met".to_owned())
+            (!world.members().iter().all(serves)).then(|| "the nodes have not met".to_owned())
         })?;
 
         let run = Rc::clone(&self.run);
@@ -128,29 +155,77 @@ impl World {
         self.wait(MINUTE_MS, Promise::CallsAreServed, World::alarm)
     }
 
-    /// Changes the layout of a settled cluster, whose clients call without a pause meanwhile.
+    /// The first change has fewer copies, so it can replace all replicas of a shard. It gives them to
+    /// the last machines, so also to one that has just joined, or that the second change removes.
+    fn move_shards_twice(&mut self) -> Option<()> {
+        let plan = &self.run.plan;
+        let copies = plan.copies();
+        let fewer = 1 + self.run.random().below(copies);
+        let first = (plan.nodes - fewer).max(1);
+        let turnover = plan.turnover;
+
+        if turnover == Some(Turnover::Joins) {
+            self.begin_turnover();
+            self.wait(MINUTE_MS, Promise::CallsAreServed, World::missing_link)?;
+        }
+        self.move_shards(first, fewer)?;
+
+        self.begin_turnover();
+        self.move_shards(0, copies)?;
+        self.finish_turnover()
+    }
+
     fn move_shards(&mut self, first: usize, copies: usize) -> Option<()> {
+        self.run.moving.set(Some(Moving::Shards));
+        let version = self.change_layout(async move |run, control| {
+            operator::move_shards(run, control, first, copies).await;
+        })?;
+
+        // A node publishes its deletions late, and a shard may not come back before they end.
+        self.pass(2000)?;
+        self.wait(MINUTE_MS, Promise::CallsAreServed, |it| {
+            it.moving_to(version)
+        })?;
+        self.run.moving.set(None);
+        Some(())
+    }
+
+    /// Lets the replicas lead in turn. The shards stay where they are.
+    fn move_leaders(&mut self) -> Option<()> {
+        self.run.moving.set(Some(Moving::Leaders));
+        for turn in 1..=LEADER_CHANGES {
+            let leader = turn % self.run.plan.copies();
+            self.change_layout(async move |run, control| {
+                operator::move_leaders(run, control, leader).await;
+            })?;
+        }
+        self.run.moving.set(None);
+        Some(())
+    }
+
+    /// Makes a layout change in a settled cluster. Returns the new version once it has taken over.
+    fn change_layout(
+        &mut self,
+        change: impl AsyncFnOnce(Rc<Run>, Control) + 'static,
+    ) -> Option<u64> {
         let run = Rc::clone(&self.run);
         let control = self.machines[0].with_engine(|engine| engine.control.clone());
         let control = control.expect("it has no alarm");
         let version = control.snapshot().layout.version().number + 1;
-        self.machines[0]
-            .with_engine(|_| actix_rt::spawn(operator::move_shards(run, control, first, copies)));
+        self.machines[0].with_engine(|_| actix_rt::spawn(change(run, control)));
 
-        self.run.is_moving.set(true);
-        let moving = |world: &World| {
-            let has_moved = |engine: &_| operator::has_moved_to(engine, version);
-            let mut machines = world.machines.iter();
-            let late = machines.position(|it| it.with_engine(has_moved) != Some(true))?;
-            Some(format!("node {late}: shards are moving"))
-        };
-        self.wait(MINUTE_MS, Promise::CallsAreServed, moving)?;
+        self.wait(MINUTE_MS, Promise::CallsAreServed, |it| {
+            it.moving_to(version)
+        })?;
+        Some(version)
+    }
 
-        // A node publishes its deletions late, and a shard may not come back before they end.
-        self.pass(2000)?;
-        self.wait(MINUTE_MS, Promise::CallsAreServed, moving)?;
-        self.run.is_moving.set(false);
-        Some(())
+    /// Names a member at which the layout `version` has not taken over.
+    pub(crate) fn moving_to(&self, version: u64) -> Option<String> {
+        let has_moved = |engine: &_| operator::has_moved_to(engine, version);
+        let mut members = self.members().iter();
+        let late = members.position(|it| it.with_engine(has_moved) != Some(true))?;
+        Some(format!("node {late}: shards are moving"))
     }
 
     fn enter(&self, phase: Phase) {
@@ -163,7 +238,7 @@ impl World {
     }
 
     pub(crate) fn alarm(&self) -> Option<String> {
-        self.machines
+        self.members()
             .iter()
             .enumerate()
             .find_map(|(number, machine)| {
@@ -191,7 +266,7 @@ impl World {
             if at_ms == episode.time_ms.start {
                 self.begin(episode)?;
             } else {
-                self.end(episode);
+                self.end(episode)?;
                 if self.run.plan.scenario == Scenario::Takeovers {
                     // The next fault must be the only one.
                     self.wait(MINUTE_MS, Promise::CallsAreServed, World::alarm)?;
@@ -213,6 +288,9 @@ impl World {
         ) {
             self.stop(episode.machines.clone())?;
         }
+        if episode.event == Event::LayoutChange {
+            self.begin_turnover();
+        }
 
         for number in episode.machines.clone() {
             self.strike(number, episode);
@@ -220,12 +298,34 @@ impl World {
 
         let hits_all = episode.machines.len() == self.machines.len();
         if hits_all && matches!(episode.event, Event::Night | Event::Sleep) {
-            run.advance(NIGHT_MS);
+            run.advance_us(1000 * episode.skipped_ms);
+        }
+        if episode.event == Event::Hour {
+            self.skip(episode.skipped_ms);
         }
         if episode.event == Event::PausedMachine {
             self.sit_out_pause(episode)?;
         }
         Some(())
+    }
+
+    /// Advances both clocks of all machines at once, because an hour of turns would cost as much as
+    /// twenty runs. To the processes it is as if all of them had hung.
+    fn skip(&mut self, ms: u64) {
+        let since_ms = self.run.now_ms();
+        for machine in &mut self.machines {
+            machine.pause(Pause::Hung { since_ms });
+        }
+        self.run.advance_us(1000 * ms);
+        self.machines.iter_mut().for_each(Machine::resume);
+    }
+
+    fn trust_clock(&self, number: usize) {
+        let machine = &self.machines[number];
+        if machine.clock_error_ms == 0 {
+            let run = Rc::clone(&self.run);
+            machine.with_engine(|it| actix_rt::spawn(operator::trust_clock(run, it.clone())));
+        }
     }
 
     fn sit_out_pause(&mut self, episode: &Episode) -> Option<()> {
@@ -251,6 +351,8 @@ impl World {
             Event::Sleep | Event::PausedMachine => machine.pause(Pause::Asleep),
             Event::WrongClock | Event::ClockJump => machine.clock_error_ms = episode.clock_error_ms,
             Event::ClockForward | Event::ClockBack => machine.clock_error_ms = 0,
+            Event::Hour => {}
+            Event::TrustClock => self.trust_clock(number),
             Event::TornWrite => machine.disk.fail_soon(&mut run.random()),
             Event::FullDisk => machine.disk.set_space(Space::none()),
             Event::SlowDisk => {
@@ -261,6 +363,7 @@ impl World {
                     100
                 };
                 let flush = Duration::from_millis(run.random().between(least_ms, 1000));
+                let flush = flush + 3 * run.plan.speeds.flush(number);
                 machine.enter(async |node| node.slow_disk.set_flush(flush));
             }
             Event::StalledDisk => {
@@ -299,7 +402,7 @@ impl World {
     }
 
     /// Where episodes overlap, the end of one may end another early.
-    fn end(&mut self, episode: &Episode) {
+    fn end(&mut self, episode: &Episode) -> Option<()> {
         use Event::*;
         self.run.note(format_args!(
             "ends: {:?} at {:?}",
@@ -310,7 +413,7 @@ impl World {
             let machine = &mut self.machines[number];
             match episode.event {
                 Crash | Restart | PowerCut | Night | LostDisk | OlderDisk | MovedFolder => {
-                    machine.start();
+                    self.start(number..number + 1)?;
                 }
                 TornWrite => {
                     machine.cut_power();
@@ -324,15 +427,16 @@ impl World {
                 WrongClock | ClockJump => machine.clock_error_ms = 0,
                 FullDisk => machine.disk.set_space(Space::plenty()),
                 SlowDisk | StalledDisk => {
-                    machine
-                        .enter(async |node| node.slow_disk.set_flush(self.run.plan.flush(number)));
+                    let flush = self.run.plan.speeds.flush(number);
+                    machine.enter(async |node| node.slow_disk.set_flush(flush));
                 }
                 OneWayCut | LinkDropout | NodeDropout | Congestion | WrongMtu => {
                     self.set_routes(number, episode, Route::Sound);
                 }
-                ClockForward | ClockBack | LayoutChange => {}
+                Hour | TrustClock | ClockForward | ClockBack | LayoutChange => {}
             }
         }
+        Some(())
     }
 
     fn set_routes(&self, machine: usize, episode: &Episode, route: Route) {
@@ -348,6 +452,16 @@ impl World {
                 self.run.network.set_route(peer, machine, route);
             }
         }
+    }
+
+    /// Starts the nodes one after the other. If they started in the same turn, their periodic work
+    /// would stay in step for good, and no client could see one replica ahead of another.
+    fn start(&mut self, machines: Range<usize>) -> Option<()> {
+        for at in machines {
+            self.machines[at].start();
+            self.pass(self.run.draw(START_GAP_MS_MAX))?;
+        }
+        Some(())
     }
 
     /// Stops the nodes gracefully, all at once.
@@ -430,20 +544,43 @@ impl World {
         outcome.take()?.map_err(failed).ok()
     }
 
-    /// Gives each machine one turn. Turns are short while the nodes talk, and long in between.
+    /// Gives each machine one turn.
     fn give_turns(&mut self) {
-        let Run { network, plan, .. } = &*self.run;
-        let now_ms = self.run.now_ms();
-        let quiet_ms = network.deliver(now_ms) - now_ms;
-        let turn_ms = match self.run.phase.get() {
-            Phase::Settling | Phase::Resting => quiet_ms.clamp(TURN_MS_MAX, IDLE_TURN_MS_MAX),
-            _ => quiet_ms.clamp(plan.latency_ms, TURN_MS_MAX),
-        };
-
-        for machine in &mut self.machines {
-            machine.take_turn(Duration::from_millis(turn_ms));
+        let now_us = self.run.now_us();
+        let quiet_us = self.run.network.deliver(now_us) - now_us;
+        if quiet_us == 0 {
+            self.delivered_us = now_us;
         }
-        self.run.advance(turn_ms);
-        self.simulated_ms += turn_ms;
+        let turn_us = self.turn_us(quiet_us);
+
+        // The timers of a process count whole milliseconds.
+        let length = Duration::from_millis((now_us + turn_us) / 1000 - now_us / 1000);
+        for machine in &mut self.machines {
+            machine.take_turn(length);
+        }
+        self.run.advance_us(turn_us);
+        self.simulated_us += turn_us;
+    }
+
+    /// Turns are short while the nodes talk, and long in between. The next packet arrives in
+    /// `quiet_us`.
+    fn turn_us(&self, quiet_us: u64) -> u64 {
+        // Long turns stretch the round trips, which nobody notices unless a client has stayed.
+        let is_unobserved = match self.run.phase.get() {
+            Phase::Settling => !self.run.plan.workloads.contains(&Workload::Listeners),
+            Phase::Resting => true,
+            Phase::Founding | Phase::Eventful | Phase::Repairing | Phase::Settled => false,
+        };
+        if is_unobserved {
+            return quiet_us.clamp(TURN_US_MAX, IDLE_TURN_US_MAX);
+        }
+
+        // An answer that waits for a flush or a short pause must not wait for a long turn too. So
+        // the turns grow with the silence.
+        let speeds = &self.run.plan.speeds;
+        let silent_us = self.run.now_us() - self.delivered_us;
+        let longest_us = (3 * silent_us).max(speeds.flush_us).max(1000);
+        let shortest_us = speeds.shortest_turn_us();
+        quiet_us.min(longest_us).clamp(shortest_us, TURN_US_MAX)
     }
 }

@@ -1,7 +1,7 @@
 //! Transactions. Each transfer moves one unit between the two accounts of a ledger, so the balance
 //! in its answer is its place in the order of all transfers.
 
-use super::{Client, Served, operation};
+use super::{Client, Served, new_id, operation, perhaps_once};
 use crate::run::{Promise, Run};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_causality::Value;
@@ -59,10 +59,7 @@ impl Bank {
             return (recent, old.id);
         }
 
-        let id = TransactionId {
-            time_ms,
-            hash: u128::from(run.draw(u64::MAX)).to_le_bytes(),
-        };
+        let id = new_id(run);
         let after = transfers
             .iter()
             .filter_map(|it| it.balance)
@@ -121,8 +118,9 @@ pub(super) async fn transfer(client: &Client, ledger: usize) -> Served {
         max: None,
         expiry: None,
     };
-    // The attachment fits through no narrow link.
-    let attachment = ItemAction::Set(Value::Bytes(vec![0; 1500].into()));
+    // The attachment fits through no narrow link. All copies of a request have the same.
+    let attachment_bytes = 1400 + 12 * usize::from(id.hash[0]);
+    let attachment = ItemAction::Set(Value::Bytes(vec![0; attachment_bytes].into()));
     let body = TransactionBody::Operations(vec![
         operation("balance", add(1)),
         operation("debt", add(-1)),
@@ -161,7 +159,11 @@ pub(super) async fn claim(client: &Client) -> Served {
         )
     };
     let has_won = match client
-        .transact(LEDGERS[0], None, TransactionBody::Operations(vec![create]))
+        .transact(
+            LEDGERS[0],
+            perhaps_once(run),
+            TransactionBody::Operations(vec![create]),
+        )
         .await
     {
         Ok(_) => true,

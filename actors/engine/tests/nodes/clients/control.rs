@@ -63,7 +63,7 @@ pub(super) async fn change_key(client: &Client) -> Served {
     // On slow disks, simultaneous commands can make each other time out, as the book says. So while
     // every call must succeed, one operator works at a time there, and leaves gaps for others.
     let at_work = Rc::clone(&run.oracles.control.borrow().operators);
-    if was_settled && run.plan.has_slow_flushes() {
+    if was_settled && run.plan.speeds.has_slow_flushes() {
         let is_alone = Rc::strong_count(&at_work) == 2;
         if !is_alone {
             return Ok(());

@@ -3,7 +3,7 @@
 //! content. Some leave before their answer.
 
 use super::bank::LEDGERS;
-use super::{Client, Served, operation, sort_key};
+use super::{Client, Served, new_id, operation, sort_key};
 use crate::run::Promise;
 use std::collections::BTreeSet;
 use troupe_causality::Value;
@@ -11,7 +11,6 @@ use troupe_quorum::message::transaction::{
     Idempotency, ItemAction, ItemOperation, OperationResult, TransactionBody,
 };
 use troupe_shard::{Condition, WriteError};
-use troupe_store::outcomes::TransactionId;
 
 const PARTITION: &str = LEDGERS[1];
 const ITEMS: [&str; 2] = ["counter", "mirror"];
@@ -68,10 +67,7 @@ async fn swap(client: &Client, number: u64, condition: Condition) -> Served {
     let mut writes = ITEMS.map(|key| operation(key, ItemAction::Set(value.clone())));
     writes[0].condition = Some(condition);
     let body = TransactionBody::Operations(writes.into());
-    let id = TransactionId {
-        time_ms: run.true_wall().0,
-        hash: u128::from(run.draw(u64::MAX)).to_le_bytes(),
-    };
+    let id = new_id(run);
     let send = |fingerprint| {
         client.transact(
             PARTITION,

@@ -7,12 +7,14 @@ use crate::plan::Condition;
 use crate::replica::stored;
 use crate::run::{Phase, Promise, Run};
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::{ItemKey, NodeId};
+use troupe_base::limits::VALUE_WITH_ITEM_BYTES_MAX;
 use troupe_base::process::PauseGuard;
 use troupe_causality::{Expiry, Item, Value};
 use troupe_control::layout::Layout;
@@ -20,7 +22,7 @@ use troupe_polls::poll::core::Event;
 use troupe_quorum::index::IndexEntry;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageLimits, Selection};
-use troupe_shard::{ItemWrite, Watched};
+use troupe_shard::{BatchPart, ItemWrite, Watched};
 use troupe_store::range::KeyRange;
 use troupe_test_engines::{BUCKET, partition};
 
@@ -30,13 +32,16 @@ pub(crate) const NOTES: &str = "app/notes";
 pub(crate) const SESSIONS: &str = "app/sessions";
 
 pub(crate) const PARTITIONS: [&str; 2] = [NOTES, SESSIONS];
-const SORT_KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
+
+/// The second is the very next key after the first, which is also the prefix of the third. The last
+/// is not ASCII.
+const SORT_KEYS: [&str; 5] = ["a", "a\0", "a/b", "e", "é"];
+
+/// Some values outlast the hour for which a clock is untrusted.
+const TTL_MS_MAX: u64 = 2 * 3_600_000;
 
 /// It is deleted after the last episode, and then left alone so that its tombstone is collected.
 pub(crate) const LAST_DELETED: Key = (NOTES, "e");
-
-/// How long a settled cluster may take to tell a poll or a watch of a write.
-pub(super) const LAG_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) fn keys_of(name: &'static str) -> [Key; 5] {
     SORT_KEYS.map(|sort_key| (name, sort_key))
@@ -49,6 +54,23 @@ pub(super) fn any_key(run: &Run, name: &'static str) -> Key {
         (name, SORT_KEYS[0])
     } else {
         key
+    }
+}
+
+/// All keys, or those between any two bounds.
+pub(super) fn any_range(run: &Run) -> KeyRange {
+    let bound = |keys: &[&str]| {
+        let key = run.pick(keys).as_bytes().to_vec();
+        match run.draw(4) {
+            0 => Bound::Included(key),
+            1 => Bound::Excluded(key),
+            _ => Bound::Unbounded,
+        }
+    };
+    KeyRange {
+        low: bound(&SORT_KEYS[..3]),
+        high: bound(&SORT_KEYS[2..]),
+        descending: false,
     }
 }
 
@@ -73,36 +95,49 @@ pub(super) async fn read(client: &Client, key: Key) -> Served<(Item<'static>, Ve
     Ok((item, readers))
 }
 
-/// Sets or deletes an item, mostly with the token of a read.
-pub(super) async fn write(client: &Client, key: Key) -> Served {
+/// Writes one item of these partitions, or a batch of several.
+pub(super) async fn write_some(client: &Client, names: &[&'static str]) -> Served {
     let run = &client.run;
-    let seen = match run.draw(4) {
-        0 => return delete(client, key).await,
-        1 => Item::empty(),
-        _ => read(client, key).await?.0,
+    let mut edits: Vec<Edit> = Vec::new();
+    for _ in 0..run.pick(&[1, 1, 1, 1, 2, 4]) {
+        let key = any_key(run, run.pick(names));
+        if edits.iter().all(|edit| edit.key != key) {
+            edits.push(draw_edit(client, key).await?);
+        }
+    }
+    send(client, &edits).await.map(drop)
+}
+
+/// Sets or deletes an item, mostly with the token of a read.
+async fn draw_edit(client: &Client, key: Key) -> Served<Edit> {
+    let run = &client.run;
+    let ttl_ms = (key.0 == SESSIONS).then(|| run.draw_magnitude(100..=TTL_MS_MAX));
+    let (seen, change) = match run.draw(4) {
+        0 => (read(client, key).await?.0, Change::Delete),
+        1 => (Item::empty(), Change::Set { ttl_ms }),
+        _ => (read(client, key).await?.0, Change::Set { ttl_ms }),
     };
-    let ttl_ms = (key.0 == SESSIONS).then(|| run.pick(&[500, 4000, 30_000, 3_600_000]));
-    send(client, key, &seen, Change::Set { ttl_ms })
-        .await
-        .map(drop)
+    Ok(Edit { key, seen, change })
 }
 
 pub(super) async fn delete(client: &Client, key: Key) -> Served {
     let (seen, _) = read(client, key).await?;
-    send(client, key, &seen, Change::Delete).await.map(drop)
+    let change = Change::Delete;
+    send(client, &[Edit { key, seen, change }]).await.map(drop)
 }
 
 /// Writes a session, and looks for it when it has expired but is probably still stored.
 pub(super) async fn outlive(client: &Client) -> Served {
     let Client { run, engine, .. } = client;
     let key = any_key(run, SESSIONS);
-    let expiry = send(
-        client,
+    let edit = Edit {
         key,
-        &Item::empty(),
-        Change::Set { ttl_ms: Some(500) },
-    )
-    .await?;
+        seen: Item::empty(),
+        change: Change::Set {
+            ttl_ms: Some(1 + run.draw(1000)),
+        },
+    };
+    let expiry = send(client, &[edit]).await?;
     let left_ms = expiry.map_or(0, |it| it.left_ms(engine.replicas.time().now()));
     sleep(Duration::from_millis(left_ms.min(1000))).await;
 
@@ -119,20 +154,74 @@ enum Change {
     Delete,
 }
 
-/// Writes with the token of `seen`, and returns when the value expires.
-async fn send(
-    client: &Client,
+/// One write of a batch.
+struct Edit {
     key: Key,
-    seen: &Item<'_>,
+    /// The write has the token of this state.
+    seen: Item<'static>,
     change: Change,
-) -> Served<Option<Expiry>> {
+}
+
+/// Writes a batch, and returns when its first value expires. The writes to each partition have one
+/// outcome.
+async fn send(client: &Client, edits: &[Edit]) -> Served<Option<Expiry>> {
     let Client { run, engine, .. } = client;
-    let overwrites = numbers(seen);
+    let pause_guard = PauseGuard::begin();
+    let mut parts = Vec::new();
+    let mut numbered = Vec::new();
+    for name in PARTITIONS {
+        let of_partition = edits.iter().filter(|edit| edit.key.0 == name);
+        let begun = of_partition.map(|edit| begin_write(client, edit));
+        let (numbers, writes): (Vec<_>, Vec<_>) = begun.collect::<Served<_>>()?;
+        if !writes.is_empty() {
+            let shard = partition(name).shard();
+            let writes = Arc::new(writes);
+            parts.push(BatchPart { shard, writes });
+            numbered.push(numbers);
+        }
+    }
+    let writes = parts.iter().flat_map(|part| part.writes.iter());
+    let expiry = writes.filter_map(|write| write.value.expiry()).min();
+
+    let layout = engine.replicas.layout();
+    let outcomes = if let [_] = edits {
+        let BatchPart { shard, writes } = parts.remove(0);
+        vec![engine.replicas.write(&layout, shard, writes).await]
+    } else {
+        let wants_tokens = run.draw(2) == 0;
+        engine
+            .replicas
+            .write_all(&layout, parts, wants_tokens)
+            .await
+    };
+
+    for (outcome, numbers) in outcomes.iter().zip(numbered) {
+        pause_guard.check(outcome)?;
+        for (key, number) in numbers {
+            match outcome {
+                Ok(_) => acknowledge(client, &layout, key, number),
+                Err(error) if error.is_certainly_not_stored() => {
+                    run.oracles.items.borrow_mut().refuse(run, key, number);
+                }
+                Err(_) => {}
+            }
+        }
+    }
+    outcomes
+        .into_iter()
+        .try_for_each(|outcome| outcome.map(drop))?;
+    Ok(expiry)
+}
+
+/// Tells the oracle of a write, and returns it with its key and its number.
+fn begin_write(client: &Client, edit: &Edit) -> Served<((Key, usize), ItemWrite)> {
+    let Client { run, engine, .. } = client;
+    let Edit { key, change, .. } = *edit;
+    let overwrites = numbers(&edit.seen);
     let (is_deletion, ttl_ms) = match change {
         Change::Set { ttl_ms } => (false, ttl_ms),
         Change::Delete => (true, None),
     };
-    let pause_guard = PauseGuard::begin();
     let expiry = ttl_ms
         .map(|ms| Expiry::after(engine.replicas.time().now(), ms).ok_or(TimeUnknown))
         .transpose()?;
@@ -148,35 +237,29 @@ async fn send(
         "write {number} of {key:?} over {overwrites:?}: {change:?}"
     ));
 
-    // The long values get rows of their own, and fit through no narrow link.
-    let padding = vec![0; run.pick(&[0, 0, 0, 0, 100, 5000])];
-    let bytes = [&number.to_le_bytes(), padding.as_slice()].concat();
+    let mut bytes = number.to_le_bytes().to_vec();
+    bytes.resize(any_length(run).max(bytes.len()), 0);
     let write = ItemWrite {
         partition: partition(key.0),
         sort_key: sort_key(key.1),
-        context: seen.token_context(),
+        context: edit.seen.token_context(),
         value: if is_deletion {
             Value::Tombstone
         } else {
             Value::until(bytes.into(), expiry)
         },
     };
-    let layout = engine.replicas.layout();
-    let outcome = engine
-        .replicas
-        .write(&layout, write.partition.shard(), Arc::new(vec![write]))
-        .await;
+    Ok(((key, number), write))
+}
 
-    pause_guard.check(&outcome)?;
-    match &outcome {
-        Ok(_) => acknowledge(client, &layout, key, number),
-        Err(error) if error.is_certainly_not_stored() => {
-            run.oracles.items.borrow_mut().refuse(run, key, number);
-        }
-        Err(_) => {}
+/// Most values are short. The long ones fit through no narrow link, and some lie on either side of
+/// the length from which a value gets a row of its own.
+fn any_length(run: &Run) -> usize {
+    match run.draw(8) {
+        0 => VALUE_WITH_ITEM_BYTES_MAX - 1 + run.draw(4) as usize,
+        1..=3 => run.draw_magnitude(8..=12_000) as usize,
+        _ => 0,
     }
-    outcome?;
-    Ok(expiry)
 }
 
 fn acknowledge(client: &Client, layout: &Layout, key: Key, number: usize) {
@@ -283,9 +366,14 @@ pub(super) async fn count(client: &Client) -> Served {
 pub(super) async fn list(client: &Client, name: &'static str) -> Served {
     let run = &client.run;
     let began = run.oracles.items.borrow().now(run);
-    let mut items = read_partition(client, name, 2).await?;
+    let range = any_range(run);
+    let items_max = run.draw_magnitude(1..=6) as usize;
+    let mut items = read_range(client, name, range.clone(), items_max).await?;
 
-    for key in keys_of(name) {
+    for key in keys_of(name)
+        .into_iter()
+        .filter(|key| range.contains(key.1))
+    {
         let item = items.remove(key.1).unwrap_or_default();
         run.note(format_args!("lists {key:?}: {:?}", numbers(&item)));
         run.oracles
@@ -296,10 +384,11 @@ pub(super) async fn list(client: &Client, name: &'static str) -> Served {
     Ok(())
 }
 
-/// Reads all items that have a value, in pages of `items_max`.
-pub(super) async fn read_partition(
+/// Reads the items of a range that have a value, in either direction and in pages of `items_max`.
+pub(super) async fn read_range(
     client: &Client,
     name: &str,
+    range: KeyRange,
     items_max: usize,
 ) -> Served<BTreeMap<String, Item<'static>>> {
     let limits = PageLimits {
@@ -313,10 +402,10 @@ pub(super) async fn read_partition(
     let descending = client.run.draw(2) == 0;
     let range = KeyRange {
         descending,
-        ..KeyRange::all()
+        ..range
     };
 
-    let mut reader = ItemsReader::new(Selection::Range(range), filter, None);
+    let mut reader = ItemsReader::new(Selection::Range(range.clone()), filter, None);
     let clock = client.engine.replicas.time();
     let mut items = Vec::new();
     let mut emitted_at = Vec::new();
@@ -331,7 +420,8 @@ pub(super) async fn read_partition(
             .replicas
             .read_page(&partition(name), &mut reader, limits, &mut emit)
             .await?;
-        if !items.is_sorted_by(|a, b| if descending { a.0 > b.0 } else { a.0 < b.0 }) {
+        let is_sorted = items.is_sorted_by(|a, b| if descending { a.0 > b.0 } else { a.0 < b.0 });
+        if !is_sorted || !items.iter().all(|(key, _)| range.contains(key)) {
             client.run.fail(Promise::PagesAreOrdered, name);
             break;
         }
@@ -347,13 +437,13 @@ pub(super) async fn read_partition(
 pub(super) async fn poll(client: &Client) -> Served {
     let run = &client.run;
     let was_settled = run.is_settled();
-    let was_moving = run.is_moving.get();
+    let was_moving = run.is_moving();
     let key = any_key(run, NOTES);
     let change = async {
         run.pause(300).await;
-        write(client, key).await?;
+        send(client, &[draw_edit(client, key).await?]).await?;
         let due = run.oracles.items.borrow().now(run);
-        sleep(LAG_MAX).await;
+        sleep(run.plan.speeds.lag_max()).await;
         Served::Ok(due)
     };
 
@@ -366,7 +456,7 @@ pub(super) async fn poll(client: &Client) -> Served {
 
     // Shards that move fill a thin uplink, and a read alone may then take as long.
     let is_thin = run.plan.condition == Some(Condition::ThinUplink);
-    let is_congested = is_thin && (was_moving || run.is_moving.get());
+    let is_congested = is_thin && (was_moving || run.is_moving());
     if was_settled && !is_congested {
         run.note(format_args!("ends the poll of {key:?}"));
         run.oracles

@@ -1,23 +1,23 @@
 //! Polls and watches that stay open through all episodes, or until their process ends. One that
 //! has missed a signal, or kept a dead subscription, ends with a stale copy.
 
-use super::items::{self, LAG_MAX, NOTES, keys_of};
-use super::subscribers::Device;
+use super::items::{self, NOTES, keys_of};
+use super::subscribers::{Device, bucket_feed, list_feed};
 use super::{Client, Served};
-use crate::oracle::Moment;
+use crate::oracle::{Key, Moment};
 use crate::run::{Phase, Promise, Run};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::ids::NodeId;
 use troupe_causality::{Item, SeenMarker};
-use troupe_polls::feed::{BucketPosition, Feed, PartitionPosition};
+use troupe_polls::feed::{BucketPosition, Feed, PartitionPositions};
 use troupe_polls::poll::core::Event;
 use troupe_polls::range_poll::RangeChange;
 use troupe_quorum::ReadError;
 use troupe_shard::{PollError, Watched};
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{BUCKET, partition};
+use troupe_test_engines::partition;
 
 /// What the gateway waits after a page that found too few replicas.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -25,15 +25,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Two of these fit into the minute in which nobody writes.
 const QUIET: Duration = Duration::from_secs(25);
 
-/// Follows the notes in one of four ways.
+/// Half of the time for which the writers of a settled cluster write.
+const WRITING: Duration = Duration::from_secs(5);
+
+/// Follows items in one of four ways.
 pub(super) async fn listen(client: &Client) -> Served {
-    let Client { run, engine, .. } = client;
+    let run = &client.run;
     if run.is_settled() {
         return Ok(());
     }
 
     match run.draw(4) {
-        0 => {
+        // This loop lacks the timer by which PollItem learns of an expiry.
+        0 if run.plan.followed.contains(&NOTES) => {
             run.note("listens to an item");
             let key = items::any_key(run, NOTES);
             let mut copy = Item::empty();
@@ -46,29 +50,34 @@ pub(super) async fn listen(client: &Client) -> Served {
                 .borrow_mut()
                 .check_copy(run, due, key, &copy);
         }
-        1 => {
-            run.note("listens to a range");
-            let mut poller = RangePoller::default();
+        0 | 1 => {
+            let mut poller = RangePoller {
+                name: run.pick(run.plan.followed),
+                range: items::any_range(run),
+                copy: BTreeMap::new(),
+                marker: None,
+            };
+            run.note(format_args!(
+                "listens to {:?} of {}",
+                poller.range, poller.name
+            ));
             let due = stay(run, async || poller.keep_polling(client).await).await;
             poller.check(run, due);
+            for (key, item) in poller.items() {
+                run.oracles
+                    .items
+                    .borrow()
+                    .check_expiries(run, due, key, &item);
+            }
         }
         2 => {
             run.note("listens to the bucket");
-            let position = BucketPosition::default();
-            watch(
-                run,
-                engine
-                    .replicas
-                    .bucket_feed(BUCKET, NOTES.to_owned(), position),
-            )
-            .await;
+            watch(run, bucket_feed(client, BucketPosition::default())).await;
         }
         _ => {
             run.note("listens to a list");
-            let layouts = engine.control.layout_changes();
-            let list = [(partition(NOTES), PartitionPosition::default())];
             let prunes = run.draw(2) == 0;
-            watch(run, engine.replicas.partitions_feed(layouts, list, prunes)).await;
+            watch(run, list_feed(client, &PartitionPositions::new(), prunes)).await;
         }
     }
     Ok(())
@@ -78,7 +87,7 @@ async fn watch(run: &Run, mut feed: impl Feed<Position: Clone + Send>) {
     let mut device = Device::default();
     let connected = run.oracles.items.borrow().now(run);
     let due = stay(run, async || device.follow(run, connected, &mut feed).await).await;
-    device.check(run, due);
+    device.check_caught_up(run, due);
 }
 
 /// Repeats `follow` after each failure. Returns the moment that the copy must have reached.
@@ -96,7 +105,7 @@ async fn stay(run: &Run, mut follow: impl AsyncFnMut() -> Served) -> Moment {
     // subscription. So some leave before the writers return, and some afterwards.
     let (phase, wait, lag) = run.pick(&[
         (Phase::Settling, QUIET, QUIET),
-        (Phase::Settled, 5 * LAG_MAX, 3 * LAG_MAX),
+        (Phase::Settled, WRITING, 3 * run.plan.speeds.lag_max()),
     ]);
     let leaving = async {
         while run.phase.get() != phase {
@@ -117,8 +126,10 @@ async fn stay(run: &Run, mut follow: impl AsyncFnMut() -> Served) -> Moment {
 }
 
 /// A client of PollRange.
-#[derive(Default)]
 struct RangePoller {
+    /// Its partition.
+    name: &'static str,
+    range: KeyRange,
     copy: BTreeMap<String, Item<'static>>,
     /// `None` asks for all items.
     marker: Option<SeenMarker>,
@@ -128,7 +139,7 @@ impl RangePoller {
     /// Reads the changes whenever a replica signals, until that fails.
     async fn keep_polling(&mut self, client: &Client) -> Served {
         let Client { run, engine, .. } = client;
-        let watched = Watched::Range(partition(NOTES).hash, KeyRange::all());
+        let watched = Watched::Range(partition(self.name).hash, self.range.clone());
         let layouts = engine.control.layout_changes();
         let mut subscription = engine
             .replicas
@@ -156,10 +167,10 @@ impl RangePoller {
         let began = run.oracles.items.borrow().now(run);
         let issued = engine.replicas.time().now().earliest;
         let mut marker = self.marker.clone().unwrap_or_default();
-        let notes = partition(NOTES);
+        let polled = partition(self.name);
         let mut changes = engine
             .replicas
-            .changes(&notes, KeyRange::all(), marker.clone())
+            .changes(&polled, self.range.clone(), marker.clone())
             .await?;
 
         let mut changed = BTreeMap::new();
@@ -172,7 +183,10 @@ impl RangePoller {
         while !changes.next_page(usize::MAX, &mut collect).await? {}
         run.note(format_args!("polls {:?}", changed.keys()));
 
-        for key in keys_of(NOTES) {
+        if !changed.keys().all(|key| self.range.contains(key)) {
+            run.fail(Promise::PagesAreOrdered, "a poll has left its range");
+        }
+        for key in keys_of(self.name) {
             if let Some(item) = changed.get(key.1) {
                 run.oracles
                     .items
@@ -191,12 +205,16 @@ impl RangePoller {
     }
 
     fn check(&self, run: &Run, moment: Moment) {
-        for key in keys_of(NOTES) {
-            let item = self.copy.get(key.1).cloned().unwrap_or_default();
-            run.oracles
-                .items
-                .borrow_mut()
-                .check_copy(run, moment, key, &item);
+        let mut oracle = run.oracles.items.borrow_mut();
+        for (key, item) in self.items() {
+            oracle.check_copy(run, moment, key, &item);
         }
+    }
+
+    /// What it holds of each item in its range.
+    fn items(&self) -> impl Iterator<Item = (Key, Item<'static>)> {
+        let keys = keys_of(self.name).into_iter();
+        keys.filter(|key| self.range.contains(key.1))
+            .map(|key| (key, self.copy.get(key.1).cloned().unwrap_or_default()))
     }
 }

@@ -6,14 +6,17 @@ mod control;
 mod counter;
 pub(crate) mod items;
 mod listeners;
+pub(crate) mod locks;
 pub(crate) mod queue;
+mod quota;
 mod subscribers;
 pub(crate) mod users;
 
 use crate::durable;
+use crate::node::id_of;
 use crate::oracle::ItemOracle;
 use crate::plan::Workload;
-use crate::run::{Phase, Promise, Run};
+use crate::run::{Moving, Phase, Promise, Run};
 use items::{NOTES, SESSIONS};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,10 +33,15 @@ use troupe_quorum::message::transaction::{
 };
 use troupe_replication::item_of_revocations;
 use troupe_shard::WriteError;
+use troupe_store::outcomes::TransactionId;
 use troupe_test_engines::partition;
 
 /// How long before an event the clients begin to call without a pause.
 const RUSH_MS: u64 = 100;
+
+/// The shortest time from the beginning of a client's call to that of its next one, when it does not
+/// pause. It bounds the cost of a run on fast machines.
+const CALL_INTERVAL_MS_MIN: u64 = 8;
 
 #[derive(Default)]
 pub(crate) struct Oracles {
@@ -44,11 +52,14 @@ pub(crate) struct Oracles {
     /// When the last failed call of each machine had begun.
     pub(crate) failed_calls: RefCell<BTreeMap<usize, u64>>,
     counter: RefCell<counter::Counter>,
+    lock: RefCell<locks::Lock>,
     queue: RefCell<queue::Queue>,
     users: RefCell<users::Users>,
     devices: subscribers::Devices,
     /// Each call holds a clone until it ends, or its process does.
     calls: Rc<()>,
+    /// So does each transaction that has begun during a layout change.
+    moving_transactions: Rc<()>,
 }
 
 impl Oracles {
@@ -67,6 +78,8 @@ enum Call {
     Read(&'static str),
     Write(&'static str),
     List(&'static str),
+    /// In the partitions that the run's followers follow.
+    WriteFollowed,
     Count,
     Outlive,
     Poll,
@@ -76,6 +89,8 @@ enum Call {
     Transfer(usize),
     Claim,
     Raise,
+    Lock,
+    FillQuota,
     Enqueue,
     Work,
     ListJobs,
@@ -143,9 +158,10 @@ fn calls_of(workload: Workload) -> &'static [&'static [Call]] {
             &[Write(NOTES), Write(NOTES), Read(NOTES), List(NOTES)],
             &[Write(NOTES), Write(NOTES), Read(NOTES), Poll, Poll, Count],
         ],
-        Workload::Subscribers => &[&[Write(NOTES)], &[Watch]],
-        Workload::Listeners => &[&[Write(NOTES)], &[Listen]],
+        Workload::Subscribers => &[&[WriteFollowed], &[Watch]],
+        Workload::Listeners => &[&[WriteFollowed], &[Listen]],
         Workload::Counter => &[&[Raise]],
+        Workload::Locks => &[&[Lock, Lock, Lock, FillQuota]],
         Workload::Sessions => &[&[
             Write(SESSIONS),
             Write(SESSIONS),
@@ -170,8 +186,9 @@ fn calls_of(workload: Workload) -> &'static [&'static [Call]] {
 impl Client {
     async fn keep_calling(self, calls: &[Call]) {
         let run = &self.run;
+        let mut began_ms = 0;
         loop {
-            self.pause().await;
+            self.pause(began_ms).await;
             match run.phase.get() {
                 Phase::Founding | Phase::Settling => continue,
                 Phase::Repairing if run.draw(4) > 0 => continue,
@@ -179,8 +196,12 @@ impl Client {
                 Phase::Eventful | Phase::Repairing | Phase::Settled => {}
             }
 
+            if self.is_joining() {
+                continue;
+            }
+
             let _open = Rc::clone(&run.oracles.calls);
-            let began_ms = run.now_ms();
+            began_ms = run.now_ms();
             let call = run.pick(calls);
             let must_succeed = run.is_settled();
             match self.make(call).await {
@@ -197,9 +218,25 @@ impl Client {
         }
     }
 
-    /// Calls cost most of the processor time. So they are rare, except just before an event, which
-    /// then finds all clients at work.
-    async fn pause(&self) {
+    /// An operator sends clients to a new node once the layout that has added it has taken over.
+    fn is_joining(&self) -> bool {
+        if !self.run.is_newcomer(self.machine) {
+            return false;
+        }
+        let layout = self.engine.replicas.layout();
+        let id = id_of(self.machine);
+        let has_role = layout.live_versions().all(|it| it.roles.contains_key(&id));
+        !(layout.is_assigned() && has_role)
+    }
+
+    /// Whether this client's node is between two layout versions.
+    fn is_in_layout_change(&self) -> bool {
+        self.engine.replicas.layout().live_versions().count() > 1
+    }
+
+    /// Calls cost most of the processor time. So they are rare, except just before an event and while
+    /// shards move, which then find all clients at work. The last call began at `began_ms`.
+    async fn pause(&self, began_ms: u64) {
         let run = &self.run;
         let mut pause_ms = run.draw(run.pick(&[20, 2500, 2500]));
         if run.plan.is_busy && run.phase.get() == Phase::Eventful {
@@ -208,9 +245,17 @@ impl Client {
         if let Some(left_ms) = run.next_event_ms.get().checked_sub(run.now_ms()) {
             pause_ms = pause_ms.min(left_ms.saturating_sub(RUSH_MS) + run.draw(RUSH_MS));
         }
-        if run.is_moving.get() {
-            pause_ms = run.draw(RUSH_MS);
-        }
+
+        // A transaction that a change of leaders has put at a disadvantage must not be saved by a
+        // lull. So the other clients keep its shard busy until it is answered.
+        let is_one_waiting = Rc::strong_count(&run.oracles.moving_transactions) > 1;
+        let pause_ms = match run.moving.get() {
+            Some(Moving::Leaders) if is_one_waiting || self.is_in_layout_change() => {
+                (began_ms + CALL_INTERVAL_MS_MIN).saturating_sub(run.now_ms())
+            }
+            Some(Moving::Leaders | Moving::Shards) => run.draw(RUSH_MS),
+            None => pause_ms,
+        };
         sleep(Duration::from_millis(1 + pause_ms)).await;
     }
 
@@ -224,7 +269,8 @@ impl Client {
             Call::Read(name) => items::read(self, items::any_key(&self.run, name))
                 .await
                 .map(drop),
-            Call::Write(name) => items::write(self, items::any_key(&self.run, name)).await,
+            Call::Write(name) => items::write_some(self, &[name]).await,
+            Call::WriteFollowed => items::write_some(self, self.run.plan.followed).await,
             Call::List(name) => items::list(self, name).await,
             Call::Count => items::count(self).await,
             Call::Outlive => items::outlive(self).await,
@@ -234,6 +280,8 @@ impl Client {
             Call::Transfer(ledger) => bank::transfer(self, ledger).await,
             Call::Listen => listeners::listen(self).await,
             Call::Raise => counter::raise(self).await,
+            Call::Lock => locks::hold(self).await,
+            Call::FillQuota => quota::fill(self).await,
             Call::Claim => bank::claim(self).await,
             Call::Enqueue => queue::enqueue(self).await,
             Call::Work => queue::work(self).await,
@@ -249,20 +297,21 @@ impl Client {
         once: Option<Idempotency>,
         body: TransactionBody,
     ) -> RequestOutcome {
-        let transaction = Arc::new(Transaction {
-            partition: partition(name),
-            once,
-            body,
-            answer_bytes_max: 1 << 16,
-            quota: None,
-        });
+        self.send(transaction(name, once, body)).await
+    }
+
+    async fn send(&self, transaction: Transaction) -> RequestOutcome {
+        let run = &self.run;
+        let _open = self
+            .is_in_layout_change()
+            .then(|| Rc::clone(&run.oracles.moving_transactions));
+        let transaction = Arc::new(transaction);
         let outcome = self
             .engine
             .replicas
             .transact(Arc::clone(&transaction))
             .await;
 
-        let run = &self.run;
         durable::check_transaction(run, &transaction, &outcome);
         // Of two copies, the one that keeps running is no majority.
         if let Err(WriteError::Unknown(cause)) = &outcome
@@ -273,6 +322,31 @@ impl Client {
         }
         outcome
     }
+}
+
+fn transaction(name: &str, once: Option<Idempotency>, body: TransactionBody) -> Transaction {
+    Transaction {
+        partition: partition(name),
+        once,
+        body,
+        answer_bytes_max: 1 << 16,
+        quota: None,
+    }
+}
+
+fn new_id(run: &Run) -> TransactionId {
+    TransactionId {
+        time_ms: run.true_wall().0,
+        hash: u128::from(run.draw(u64::MAX)).to_le_bytes(),
+    }
+}
+
+/// An id for every other request. Only a group in which all have one can be decided in two rounds.
+fn perhaps_once(run: &Run) -> Option<Idempotency> {
+    (run.draw(2) == 0).then(|| Idempotency {
+        id: new_id(run),
+        fingerprint: [0; 8],
+    })
 }
 
 fn sort_key(key: &str) -> SortKey {

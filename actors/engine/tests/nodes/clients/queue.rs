@@ -1,7 +1,7 @@
 //! A queue of jobs, which workers take with a lease, and then finish or abandon.
 
-use super::items::read_partition;
-use super::{Client, Served, operation};
+use super::items::read_range;
+use super::{Client, Served, operation, perhaps_once};
 use crate::limits::is_lowered;
 use crate::oracle::{EARLY_MS_MAX, LATE_MS_MAX};
 use crate::replica::stored;
@@ -14,10 +14,9 @@ use troupe_quorum::message::transaction::{
     ItemAction, JobKey, TakeKind, TakeQuery, TransactionBody,
 };
 use troupe_shard::WriteError;
+use troupe_store::range::KeyRange;
 
 pub(crate) const JOBS: &str = "jobs";
-
-const LEASE_MS: u64 = 2000;
 
 /// Jobs by their names.
 #[derive(Default)]
@@ -37,10 +36,10 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Checks and records the times of a lease that was asked for at `began_ms`.
-    fn check_lease(&mut self, run: &Run, job: &JobKey<'_>, began_ms: u64) {
+    fn check_lease(&mut self, run: &Run, job: &JobKey<'_>, began_ms: u64, lease_ms: u64) {
         let attempt = |number| (job.name.to_owned(), number);
         self.due_ms
-            .insert(attempt(job.attempts + 1), began_ms + LEASE_MS);
+            .insert(attempt(job.attempts + 1), began_ms + lease_ms);
 
         let due_ms = self.due_ms.get(&attempt(job.attempts));
         let early_ms = due_ms.map_or(0, |it| it.saturating_sub(run.now_ms()));
@@ -78,7 +77,7 @@ impl Queue {
 pub(super) async fn enqueue(client: &Client) -> Served {
     let run = &client.run;
     let name = format!("{:x}", run.draw(u64::MAX));
-    let delay_ms = run.pick(&[0, 1000]);
+    let delay_ms = run.pick(&[0, run.draw_magnitude(10..=10_000)]);
     let queue = &run.oracles.queue;
     queue
         .borrow_mut()
@@ -90,7 +89,7 @@ pub(super) async fn enqueue(client: &Client) -> Served {
         delay_ms,
     };
     let body = TransactionBody::Operations(vec![operation(&name, action)]);
-    let outcome = client.transact(JOBS, None, body).await;
+    let outcome = client.transact(JOBS, perhaps_once(run), body).await;
 
     let mut queue = queue.borrow_mut();
     if outcome
@@ -111,16 +110,17 @@ pub(super) async fn work(client: &Client) -> Served {
     let run = &client.run;
     let queue = &run.oracles.queue;
     let finished_before = queue.borrow().finished.clone();
+    let lease_ms = run.draw_magnitude(100..=20_000);
     let take = TakeQuery {
-        kind: TakeKind::Lease { lease_ms: LEASE_MS },
-        items_max: 2,
+        kind: TakeKind::Lease { lease_ms },
+        items_max: run.draw_magnitude(1..=8) as usize,
         will_wait: false,
     };
 
     let began_ms = run.now_ms();
     let was_settled = run.is_settled();
     let jobs = client
-        .transact(JOBS, None, TransactionBody::Take(take))
+        .transact(JOBS, perhaps_once(run), TransactionBody::Take(take))
         .await?;
     if jobs.is_empty() && was_settled && !run.plan.upsets_clocks() {
         queue.borrow().check_none_is_due(run);
@@ -139,7 +139,9 @@ pub(super) async fn work(client: &Client) -> Served {
             run.fail(Promise::JobsAreDone, format_args!("{job} is taken again"));
         }
         queue.borrow().check_refusal(run, &name);
-        queue.borrow_mut().check_lease(run, &job, began_ms);
+        queue
+            .borrow_mut()
+            .check_lease(run, &job, began_ms, lease_ms);
         queue.borrow_mut().keys.push(key.clone());
         if run.draw(4) == 0 {
             continue;
@@ -165,7 +167,10 @@ pub(super) async fn list(client: &Client) -> Served {
 
     let queue = &client.run.oracles.queue;
     let mut missing = queue.borrow().acknowledged.clone();
-    for key in read_partition(client, JOBS, 1000).await?.keys() {
+    for key in read_range(client, JOBS, KeyRange::all(), 1000)
+        .await?
+        .keys()
+    {
         missing.remove(JobKey::parse(key).expect("there are only jobs").name);
     }
 

@@ -1,9 +1,9 @@
-//! Devices that keep a copy of the notes by a watch. They come and go, and resume at any node.
+//! Devices that keep a copy of some partitions by a watch. They come and go, and resume at any node.
 
-use super::items::{LAG_MAX, NOTES, keys_of};
+use super::items::keys_of;
 use super::{Client, Served};
 use crate::limits::is_lowered;
-use crate::oracle::Moment;
+use crate::oracle::{Key, Moment};
 use crate::run::{Promise, Run};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +11,15 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
-use troupe_base::ids::SortKey;
+use troupe_base::ids::{PartitionKey, SortKey};
 use troupe_base::knob::Knob;
 use troupe_causality::Item;
-use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPositions, ResetReason};
+use troupe_polls::feed::{
+    BucketFeed, BucketPosition, Feed, FeedEvent, PartitionPositions, PartitionsFeed, ResetReason,
+};
 use troupe_test_engines::{BUCKET, partition};
 
-/// Far more than the few notes need.
+/// Far more than the few items of a partition need.
 const PAGES_UNTIL_READY_MAX: usize = 20;
 
 /// A device is locked while it is connected.
@@ -30,7 +32,8 @@ pub(super) struct Devices {
 
 #[derive(Default)]
 pub(super) struct Device<P> {
-    copy: BTreeMap<String, Item<'static>>,
+    /// By partition key and sort key.
+    copy: BTreeMap<(String, String), Item<'static>>,
     position: P,
     is_ready: Arc<AtomicBool>,
     was_told_lost: bool,
@@ -39,16 +42,12 @@ pub(super) struct Device<P> {
 
 /// Connects one of the devices for some seconds, unless another node has it.
 pub(super) async fn watch(client: &Client) -> Served {
-    let Client { run, engine, .. } = client;
+    let run = &client.run;
     let devices = &run.oracles.devices;
     if run.draw(3) == 0
         && let Ok(mut device) = devices.of_bucket.try_lock()
     {
-        let open = |position| {
-            engine
-                .replicas
-                .bucket_feed(BUCKET, NOTES.to_owned(), position)
-        };
+        let open = |position| bucket_feed(client, position);
         return device.connect(run, "the bucket", open).await;
     }
 
@@ -59,18 +58,38 @@ pub(super) async fn watch(client: &Client) -> Served {
     let Ok(mut device) = device.try_lock() else {
         return Ok(());
     };
-    let open = |positions: PartitionPositions| {
-        let position = positions
-            .first()
-            .map(|(_, it)| it.clone())
-            .unwrap_or_default();
-        engine.replicas.partitions_feed(
-            engine.control.layout_changes(),
-            [(partition(NOTES), position)],
-            prunes,
+    let open = |positions| list_feed(client, &positions, prunes);
+    device.connect(run, name, open).await
+}
+
+/// A watch of the longest prefix that the followed partitions have in common.
+pub(super) fn bucket_feed(client: &Client, position: BucketPosition) -> BucketFeed {
+    let prefix = match client.run.plan.followed {
+        [only] => *only,
+        _ => "app/",
+    };
+    let replicas = &client.engine.replicas;
+    replicas.bucket_feed(BUCKET, prefix.to_owned(), position)
+}
+
+/// A watch of the list of the followed partitions.
+pub(super) fn list_feed(
+    client: &Client,
+    positions: &PartitionPositions,
+    prunes: bool,
+) -> PartitionsFeed {
+    let Client { run, engine, .. } = client;
+    let resumed = |name: &&str| {
+        let partition = partition(name);
+        let known = positions.iter().find(|(hash, _)| *hash == partition.hash);
+        (
+            partition,
+            known.map(|(_, it)| it.clone()).unwrap_or_default(),
         )
     };
-    device.connect(run, name, open).await
+    let list = run.plan.followed.iter().map(resumed);
+    let layouts = engine.control.layout_changes();
+    engine.replicas.partitions_feed(layouts, list, prunes)
 }
 
 impl<P: Clone + Send> Device<P> {
@@ -92,21 +111,22 @@ impl<P: Clone + Send> Device<P> {
         let connected = run.oracles.items.borrow().now(run);
         let mut feed = open(self.position.clone());
         let is_ready = Arc::clone(&self.is_ready);
+        let lag_max = run.plan.speeds.lag_max();
         let stay = async {
             run.pause(3000).await;
             loop {
-                let was_moving = run.is_moving.get();
-                sleep(2 * LAG_MAX).await;
+                let was_moving = run.is_moving();
+                sleep(2 * lag_max).await;
                 // Starting over among writers can take thirty round trips, so the bound is one of
                 // pages.
                 while was_settled && !is_ready.load(Relaxed) {
-                    sleep(LAG_MAX).await;
+                    sleep(lag_max).await;
                 }
                 let due = run.oracles.items.borrow().now(run);
-                sleep(LAG_MAX).await;
+                sleep(lag_max).await;
 
                 // A watch also starts over when the shards have moved.
-                if !was_moving && !run.is_moving.get() {
+                if !was_moving && !run.is_moving() {
                     return due;
                 }
             }
@@ -122,7 +142,7 @@ impl<P: Clone + Send> Device<P> {
             return Err("the watch is not ready".into());
         }
         if was_settled {
-            self.check(run, due);
+            self.check_caught_up(run, due);
         }
         Ok(())
     }
@@ -154,7 +174,7 @@ impl<P: Clone + Send> Device<P> {
             } else if !self.is_ready.load(Relaxed) && !may_be_outrun(run) {
                 pages += 1;
             }
-            if pages > PAGES_UNTIL_READY_MAX {
+            if pages > PAGES_UNTIL_READY_MAX * run.plan.followed.len() {
                 run.fail(
                     Promise::WatchesCatchUp,
                     format_args!("not ready after {pages} pages"),
@@ -166,35 +186,56 @@ impl<P: Clone + Send> Device<P> {
 
     fn apply(&mut self, event: &FeedEvent<'_, P>) {
         match *event {
-            FeedEvent::Reset(_, reason, position) => {
-                self.copy.clear();
+            FeedEvent::Reset(only, reason, position) => {
+                let is_other =
+                    |name: &str| only.is_some_and(|only: &PartitionKey| only.as_str() != name);
+                self.copy.retain(|(name, _), _| is_other(name));
                 self.position = position.clone();
                 self.is_ready.store(false, Relaxed);
                 self.was_told_lost |= reason == ResetReason::Lost;
             }
-            FeedEvent::Item(_, key, item) => {
-                self.copy.insert(key.to_owned(), item.clone().into_owned());
+            FeedEvent::Item(partition, key, item) => {
+                let key = (partition.key.as_str().to_owned(), key.to_owned());
+                self.copy.insert(key, item.clone().into_owned());
             }
             FeedEvent::Prune {
-                after, upto, kept, ..
-            } => self.copy.retain(|key, _| {
+                partition,
+                after,
+                upto,
+                kept,
+            } => self.copy.retain(|(name, key), _| {
                 let is_upto = |bound: &SortKey| key.as_str() <= bound.as_str();
                 let is_in_range = !after.is_some_and(is_upto) && upto.is_none_or(is_upto);
-                !is_in_range || kept.contains(key)
+                name != partition.as_str() || !is_in_range || kept.contains(key)
             }),
             FeedEvent::Position(position) => self.position = position.clone(),
             FeedEvent::Ready => self.is_ready.store(true, Relaxed),
         }
     }
 
-    pub(super) fn check(&self, run: &Run, moment: Moment) {
-        for key in keys_of(NOTES) {
-            let item = self.copy.get(key.1).cloned().unwrap_or_default();
-            run.oracles
-                .items
-                .borrow_mut()
-                .check_copy(run, moment, key, &item);
+    fn check(&self, run: &Run, moment: Moment) {
+        let mut oracle = run.oracles.items.borrow_mut();
+        for (key, item) in self.items(run) {
+            oracle.check_copy(run, moment, key, &item);
         }
+    }
+
+    /// Checks a device that has had time to learn all that happened before `moment`.
+    pub(super) fn check_caught_up(&self, run: &Run, moment: Moment) {
+        self.check(run, moment);
+        let oracle = run.oracles.items.borrow();
+        for (key, item) in self.items(run) {
+            oracle.check_expiries(run, moment, key, &item);
+        }
+    }
+
+    /// What it holds of each item that it follows.
+    fn items(&self, run: &Run) -> impl Iterator<Item = (Key, Item<'static>)> {
+        let keys = run.plan.followed.iter().copied().flat_map(keys_of);
+        keys.map(|key| {
+            let held = self.copy.get(&(key.0.to_owned(), key.1.to_owned()));
+            (key, held.cloned().unwrap_or_default())
+        })
     }
 }
 
