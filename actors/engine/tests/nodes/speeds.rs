@@ -79,8 +79,9 @@ impl Speeds {
     }
 
     /// Whether simultaneous commands of operators can make each other time out, as the book says.
+    /// Seeds have shown that from a flush of 50 ms. There is no sharp border, so this leaves a margin.
     pub(crate) fn has_slow_flushes(&self) -> bool {
-        self.unlucky_flush_us >= 100_000
+        self.unlucky_flush_us >= 30_000
     }
 
     /// How long a settled cluster may take to tell a poll or a watch of a write: a second, or five
