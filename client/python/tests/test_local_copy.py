@@ -1,13 +1,14 @@
 """What `LocalCopy` does without a node. tests/clients/python_js/local_copy tries the rest."""
 
+import base64
 import itertools
 import math
 import os
 import queue
-import resource
 import select
 import socket
 import sqlite3
+import sys
 import tempfile
 import threading
 import unittest
@@ -21,6 +22,7 @@ from troupe_k2v._copy import stored
 
 KEY = k2v.Credentials("id", "secret")
 WAIT_SECONDS_MAX = 30
+SECRET = b"SECRET"
 
 
 class WithoutANode(unittest.TestCase):
@@ -29,6 +31,7 @@ class WithoutANode(unittest.TestCase):
         self.file = self.folder / "copy.db"
         self.silent = self.enterContext(socket.create_server(("127.0.0.1", 0)))
         self.silent.settimeout(WAIT_SECONDS_MAX)
+        self.enterContext(mock.patch("troupe_k2v._limits.COPY_REMOVAL_MAX", WAIT_SECONDS_MAX))
 
     def open(self, path: Path | str, credentials: Any = KEY, **options: Any) -> k2v.LocalCopy:
         bucket = k2v.Bucket("b", f"http://127.0.0.1:{self.silent.getsockname()[1]}", credentials, timeout=600)
@@ -38,18 +41,33 @@ class WithoutANode(unittest.TestCase):
         with closing(sqlite3.connect(self.file, isolation_level=None)) as database:
             return database.execute(statement).fetchall()
 
+    def open_with_secrets(self) -> k2v.LocalCopy:
+        """Its values are short and long, and some were replaced or deleted."""
+        copy = self.open(self.file)
+        copy.set_many({str(length): SECRET * length for length in (1, 100, 1_000, 10_000, 20_000, 30_000)})
+        copy.set_many({"20000": "replaced", "30000": k2v.DELETE})
+        self.assertTrue(self.files_with_secrets())
+        return copy
+
+    def files_with_secrets(self) -> list[Path]:
+        return [file for file in self.folder.iterdir() if base64.b64encode(SECRET) in file.read_bytes()]
+
     def test_a_foreign_database_is_refused_and_unchanged(self) -> None:
         self.sql("CREATE TABLE items (name)")
         before = self.file.read_bytes()
         self.assertRaisesRegex(k2v.InvalidRequest, "another database", self.open, self.file)
         self.assertEqual(self.file.read_bytes(), before)
 
+    @unittest.skipIf(sys.platform == "win32", "a file inherits the access rights of its folder")
     def test_the_files_are_private(self) -> None:
         self.addCleanup(os.umask, os.umask(0))
         self.open(self.file).set("milk", "2 litres")
         self.assertEqual({file.stat().st_mode & 0o777 for file in self.folder.iterdir()}, {0o600})
 
+    @unittest.skipIf(sys.platform == "win32", "there is no limit on the size of files")
     def test_a_full_disk_allows_opening_and_reading(self) -> None:
+        import resource
+
         with self.open(self.file) as copy:
             copy.set("milk", "2 litres")
         self.sql("UPDATE state SET json = json_set(json, '$.health.live', json('true'))")
@@ -87,12 +105,42 @@ class WithoutANode(unittest.TestCase):
         self.assertEqual([item.exists for item in copy.get_many([*keys, "none"])], [True] * 500 + [False])
 
     def test_erase_spares_tables_that_were_added(self) -> None:
-        copy = self.open(self.file)
-        copy.set("milk", "2 litres")
+        copy = self.open_with_secrets()
         self.sql("CREATE TABLE own AS SELECT 1")
         copy.erase(discard_unsent=True)
+        self.assertEqual(self.files_with_secrets(), [])
+
+        k2v.LocalCopy.erase_all(self.folder)
         self.assertEqual(self.sql("SELECT * FROM own"), [(1,)])
         self.assertEqual(self.open(self.file).entries(), [])
+
+    def test_erasing_removes_a_file_that_is_open_elsewhere(self) -> None:
+        self.open(self.file)
+        self.open(self.file).erase()
+        self.assertEqual([*self.folder.iterdir()], [])
+
+        self.open_with_secrets()
+        k2v.LocalCopy.erase_all(self.folder, discard_unsent=True)
+        self.assertEqual([*self.folder.iterdir()], [])
+
+    def test_a_file_that_is_never_closed_is_emptied_and_the_next_call_removes_it(self) -> None:
+        self.open_with_secrets().close()
+        with self.file.open("rb") as held, mock.patch("troupe_k2v._limits.COPY_REMOVAL_MAX", 0):
+            k2v.LocalCopy.erase_all(self.folder, discard_unsent=True)
+            self.assertFalse(base64.b64encode(SECRET) in held.read())
+
+        k2v.LocalCopy.erase_all(self.folder)
+        self.assertEqual([*self.folder.iterdir()], [])
+
+    def test_a_new_copy_in_an_emptied_file_is_not_removed(self) -> None:
+        def close_and_begin_anew() -> None:
+            old.close()
+            with self.open(self.file) as new:
+                new.set("milk", "2 litres")
+
+        old = self.open(self.file)
+        stored.erase(old._disk, False, close_and_begin_anew)
+        self.assertEqual(self.open(self.file).get("milk").text(), "2 litres")
 
     def test_erase_all_spares_other_files_and_folders(self) -> None:
         (self.folder / "bob").mkdir()
@@ -118,13 +166,14 @@ class WithoutANode(unittest.TestCase):
 
     def test_two_processes_can_sign_out_at_once(self) -> None:
         other = self.open(self.file)
-        erase = stored.erase
+        empty = stored._empty
 
-        def erase_second(*arguments: Any) -> None:
-            erase(other._disk, False, other.close)
-            erase(*arguments)
+        def empty_second(*arguments: Any) -> None:
+            with mock.patch.object(stored, "_empty", empty), mock.patch("troupe_k2v._limits.COPY_REMOVAL_MAX", 0):
+                other.erase()
+            empty(*arguments)
 
-        with mock.patch.object(stored, "erase", erase_second):
+        with mock.patch.object(stored, "_empty", empty_second):
             k2v.LocalCopy.erase_all(self.folder)
         self.assertEqual([*self.folder.iterdir()], [])
 
@@ -159,7 +208,7 @@ class WithoutANode(unittest.TestCase):
             with self.assertRaises(k2v.InvalidRequest) as caught:
                 self.open(path)
             self.assertIn(str(path), str(caught.exception))
-        with mock.patch.dict(os.environ, HOME=str(self.folder)):
+        with mock.patch.dict(os.environ, HOME=str(self.folder), USERPROFILE=str(self.folder)):
             self.open("~/home.db")
         self.assertTrue((self.folder / "home.db").exists())
 

@@ -280,5 +280,8 @@ COPY_BUSY_MAX = 60.0
 COPY_BUSY_PAUSE = 0.002
 """How often it tries meanwhile."""
 
+COPY_REMOVAL_MAX = 5.0
+"""How long erasing waits on Windows for other processes to close an emptied file. Then that file stays."""
+
 COPY_FAREWELL_TIMEOUT = 3.0
 """How long `erase` tries to delete the device's receipt. Otherwise that small item stays."""

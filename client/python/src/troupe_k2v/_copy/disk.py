@@ -8,12 +8,13 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
+from urllib.parse import quote
 
 from .. import _limits as limits
 from .._errors import InvalidRequest, K2VError
 from .state import Health, Rank, State
 from .status import SyncError, SyncStatus, summary_of
-from .step import SCHEMA, Step
+from .step import SCHEMA, TABLES, Step
 
 APPLICATION_ID = int.from_bytes(b"K2Vm")
 """Marks an SQLite file as a copy in this format."""
@@ -32,7 +33,7 @@ class Disk:
 
     def __init__(self, path: Path, partition_key: str) -> None:
         self.path = path
-        self.lock_path = path.with_name(f"{path.name}-lock")
+        self.lock_path = lock_path_of(path)
         self.is_closed = False
         self.is_erased = False
         """By this process."""
@@ -174,7 +175,8 @@ class Disk:
         if owner != APPLICATION_ID and (owner or tables):
             raise InvalidRequest(f"{self.path} is another database: give the copy a file of its own")
         self._patiently("PRAGMA synchronous = EXTRA")
-        self._patiently("PRAGMA secure_delete = FAST")
+        # With FAST, a long value would stay readable in the free pages of a file that outlasts its erasure.
+        self._patiently("PRAGMA secure_delete = ON")
 
         if not (tables and self._saved_state()):
             # The application may have made the empty file.
@@ -270,17 +272,36 @@ class Leadership:
         self._database.close()
 
 
-def saved_state_in(path: Path) -> State | None:
-    """`None` if the file is gone, erased, or no copy. It creates nothing."""
+class Contents(NamedTuple):
+    """What the file of a copy holds."""
+
+    state: State | None
+    """`None` if the copy was erased."""
+    is_shared: bool
+    """Whether the application has added tables."""
+
+
+def contents_of(path: Path) -> Contents | None:
+    """`None` if the file is gone, or was never a copy. It creates nothing."""
+    # Not `as_uri`, because SQLite refuses the host that it gives a network folder on Windows.
+    uri = f"file:{quote(os.fsencode(path), safe='')}?mode=rw"
     try:
-        with closing(sqlite3.connect(f"{path.as_uri()}?mode=rw", uri=True, timeout=limits.COPY_BUSY_MAX)) as database:
-            [(owner,)] = database.execute("PRAGMA application_id").fetchall()
-            rows = database.execute("SELECT json FROM state").fetchall() if owner == APPLICATION_ID else []
+        with closing(sqlite3.connect(uri, uri=True, timeout=limits.COPY_BUSY_MAX)) as database:
+            if database.execute("PRAGMA application_id").fetchall() != [(APPLICATION_ID,)]:
+                return None
+            tables = database.execute("SELECT tbl_name FROM sqlite_master").fetchall()
+            rows = database.execute("SELECT json FROM state").fetchall()
     except sqlite3.Error as error:
         if error.sqlite_errorcode == sqlite3.SQLITE_NOTADB or not path.exists():
             return None
         raise
-    return State.decode(rows[0][0]) if rows else None
+
+    is_shared = any(table not in TABLES for (table,) in tables)
+    return Contents(State.decode(rows[0][0]) if rows else None, is_shared)
+
+
+def lock_path_of(path: Path) -> Path:
+    return path.with_name(f"{path.name}-lock")
 
 
 _CREATING = threading.Lock()

@@ -112,6 +112,9 @@ class LocalCopy:
 
         A file that cannot be read stays, and `InvalidRequest` names it. It may have unsent edits, so the others are
         erased only with `discard_unsent`.
+
+        The items are overwritten before their file is removed. Windows removes no open file, so there the call waits up
+        to five seconds for other processes to close each. After that the emptied file stays, until the next call.
         """
         arguments.check("discard_unsent", discard_unsent, bool)
         stored.erase_all(Path(folder).expanduser().resolve(), discard_unsent)
@@ -245,7 +248,8 @@ class LocalCopy:
     def erase(self, *, discard_unsent: bool = False) -> None:
         """Removes the file, and closes the copy in all processes. The store keeps its items.
 
-        A file to which the application has added tables stays, with only those filled.
+        A file to which the application has added tables stays, with only those filled. On Windows, an emptied file
+        also stays if it is still open after five seconds, as in `erase_all`.
         If edits are unsent, it raises `Conflict` with the code `Unsent`, unless it is told to discard them.
         """
         stored.erase(self._disk, arguments.check("discard_unsent", discard_unsent, bool), self.close)

@@ -165,12 +165,11 @@ class Step:
         self._execute("DELETE FROM batches WHERE id = ?", [batch.id])
         return [ItemWrite(*write) for write in json.loads(text)]
 
-    def erase(self) -> bool:
-        """Empties the copy's tables, and returns whether the file has others."""
+    def erase(self) -> None:
+        """Empties the copy's tables, and spares those of the application."""
         for table in TABLES:
             self._execute(f"DELETE FROM {table}")
         self.is_erased = True
-        return any(table not in TABLES for (table,) in self._execute("SELECT tbl_name FROM sqlite_master").fetchall())
 
 
 def _encode(record: Record) -> str:

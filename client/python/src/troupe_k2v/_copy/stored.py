@@ -1,13 +1,19 @@
 """The copies in one user's folder, and how a copy is erased."""
 
 import sqlite3
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
+from .. import _limits as limits
 from .._errors import Conflict, InvalidRequest, K2VError
-from .disk import Disk, saved_state_in
+from .disk import Disk, contents_of, lock_path_of
+
+SHARING_VIOLATION = 32
+"""The error with which Windows refuses to delete a file that is open."""
 
 
 @dataclass(frozen=True)
@@ -24,7 +30,8 @@ def list_all(folder: Path) -> list[StoredCopy]:
     copies = []
     for path in _files(folder):
         with _naming(path):
-            if state := saved_state_in(path):
+            contents = contents_of(path)
+            if contents and (state := contents.state):
                 copies.append(StoredCopy(path, state.partition_key, state.unsent))
     return copies
 
@@ -35,12 +42,13 @@ def erase_all(folder: Path, discard_unsent: bool) -> None:
 
     # One damaged file must not leave the user's other copies on the device.
     failures = []
-    for path in _files(folder):
-        try:
-            _erase_file(path, discard_unsent)
-        except K2VError as error:
-            # `Closed`: another process that signs out has erased it first.
-            if error.code != "Closed":
+    # All files are emptied first, because a removal may wait for another process.
+    for action in (partial(_empty_file, discard_unsent=discard_unsent), _remove_emptied):
+        for path in _files(folder):
+            try:
+                with _naming(path):
+                    action(path.resolve())
+            except K2VError as error:
                 failures.append(error)
     if failures:
         raise failures[0]
@@ -48,18 +56,10 @@ def erase_all(folder: Path, discard_unsent: bool) -> None:
 
 def erase(disk: Disk, discard_unsent: bool, close: Callable[[], None]) -> None:
     """`close` ends this process's use of the files. Other processes find the copy empty at their next step."""
-    try:
-        is_shared = _empty(disk, discard_unsent)
-    except K2VError as error:
-        if error.code != "DeviceFull":
-            raise
-        with disk.without_journal():
-            is_shared = _empty(disk, discard_unsent)
-
+    _empty(disk, discard_unsent)
     close()
-    disk.lock_path.unlink(missing_ok=True)
-    if not is_shared:
-        disk.path.unlink(missing_ok=True)
+    with _naming(disk.path):
+        _remove_emptied(disk.path)
 
 
 def _files(folder: Path) -> list[Path]:
@@ -67,19 +67,59 @@ def _files(folder: Path) -> list[Path]:
         return sorted(path for path in folder.iterdir() if path.is_file()) if folder.exists() else []
 
 
-def _erase_file(path: Path, discard_unsent: bool) -> None:
-    with _naming(path):
-        if state := saved_state_in(path):
-            with closing(Disk(path.resolve(), state.partition_key)) as disk:
-                erase(disk, discard_unsent, disk.close)
+def _empty_file(path: Path, discard_unsent: bool) -> None:
+    contents = contents_of(path)
+    if not contents or not contents.state:
+        return
+
+    try:
+        with closing(Disk(path, contents.state.partition_key)) as disk:
+            _empty(disk, discard_unsent)
+    except K2VError as error:
+        # `Closed`: another process that signs out has emptied it first.
+        if error.code != "Closed":
+            raise
 
 
-def _empty(disk: Disk, discard_unsent: bool) -> bool:
-    """Returns whether the file has tables of the application."""
-    with disk.step() as step:
-        if not discard_unsent:
-            _check_sent([StoredCopy(disk.path, step.state.partition_key, step.state.unsent)])
-        return step.erase()
+def _empty(disk: Disk, discard_unsent: bool) -> None:
+    """Overwrites all that the copy holds, so nothing depends on whether its file can be removed."""
+
+    def attempt() -> None:
+        with disk.step() as step:
+            if not discard_unsent:
+                _check_sent([StoredCopy(disk.path, step.state.partition_key, step.state.unsent)])
+            step.erase()
+
+    try:
+        attempt()
+    except K2VError as error:
+        if error.code != "DeviceFull":
+            raise
+        with disk.without_journal():
+            attempt()
+
+
+def _remove_emptied(path: Path) -> None:
+    """Removes the files of an emptied copy, but not the tables of the application.
+
+    Windows deletes no file that is open. Other processes close theirs when they find the copy empty, so this waits for
+    them. If one is suspended, the empty file stays for the next `erase_all`.
+    """
+    deadline = time.monotonic() + limits.COPY_REMOVAL_MAX
+    # The file is read before each attempt, because a process may have begun a new copy in it meanwhile.
+    while (contents := contents_of(path)) and not contents.state:
+        try:
+            lock_path_of(path).unlink(missing_ok=True)
+            if not contents.is_shared:
+                path.unlink(missing_ok=True)
+            return
+        except PermissionError as error:
+            if getattr(error, "winerror", None) != SHARING_VIOLATION:
+                raise
+
+        if time.monotonic() > deadline:
+            return
+        time.sleep(limits.COPY_POLL_PAUSE)
 
 
 def _check_sent(copies: list[StoredCopy]) -> None:
