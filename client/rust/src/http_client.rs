@@ -16,6 +16,8 @@ use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::RootCertStore;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::kx_group;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tower_service::Service;
@@ -181,8 +183,13 @@ impl Connecting {
         tcp.set_connect_timeout(Some(self.connect_timeout));
         tcp.set_keepalive(Some(limits::TCP_KEEPALIVE));
 
+        // The first message has a key for the first group. rustls would begin with P-384, which a
+        // node does not accept, and a second attempt costs a round trip.
         #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(CryptoProvider {
+            kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
+            ..rustls::crypto::ring::default_provider()
+        });
         let tls = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(InvalidArgument::TlsVersions)?

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use k2v_client::{Bucket, Error, InvalidArgument, K2vClient, RetryPolicy, TlsFailure};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use rustls::ServerConfig;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::kx_group;
 use rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::TlsAcceptor;
 
@@ -23,8 +25,12 @@ async fn start_as(name: &str, is_ca: IsCa, protocols: &[&[u8]]) -> (Server, Stri
     let cert = params.self_signed(&signing_key).unwrap();
 
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
+    // These are the groups of a node.
     #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(CryptoProvider {
+        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
+        ..rustls::crypto::ring::default_provider()
+    });
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -68,6 +74,14 @@ async fn the_server_chooses_the_http_version() {
     check_version(&[b"h2", b"http/1.1"], http::Version::HTTP_2).await;
     check_version(&[b"http/1.1"], http::Version::HTTP_11).await;
     check_version(&[], http::Version::HTTP_11).await;
+}
+
+#[tokio::test]
+async fn a_handshake_with_a_node_needs_no_second_attempt() {
+    let (server, certificate) = start(&[]).await;
+    let bucket = bucket(&server, &certificate);
+    bucket.insert_item("p", "s", "v", None).await.unwrap();
+    assert_eq!(server.repeated_handshakes(), 0);
 }
 
 #[tokio::test]

@@ -64,6 +64,7 @@ struct Shared {
     arrived: Mutex<Vec<Arrived>>,
     in_flight: watch::Sender<usize>,
     connections: AtomicUsize,
+    repeated_handshakes: AtomicUsize,
     is_frozen: watch::Sender<bool>,
 }
 
@@ -114,6 +115,7 @@ impl Server {
             arrived: Mutex::default(),
             in_flight: watch::Sender::new(0),
             connections: AtomicUsize::new(0),
+            repeated_handshakes: AtomicUsize::new(0),
             is_frozen: watch::Sender::new(false),
         });
         let reservation = TcpSocket::new_v4().unwrap();
@@ -163,6 +165,11 @@ impl Server {
         self.shared.connections.load(Ordering::Relaxed)
     }
 
+    /// How often a client was asked to begin its TLS handshake again, with another key.
+    pub(crate) fn repeated_handshakes(&self) -> usize {
+        self.shared.repeated_handshakes.load(Ordering::Relaxed)
+    }
+
     /// Waits until `wanted` requests are in flight.
     pub(crate) async fn until_in_flight(&self, wanted: usize) {
         let mut in_flight = self.shared.in_flight.subscribe();
@@ -210,6 +217,10 @@ async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, shared: Arc<Sha
                 Some(tls) => {
                     // A client that does not trust the certificate hangs up here.
                     if let Ok(stream) = tls.accept(stream).await {
+                        let kind = stream.get_ref().1.handshake_kind();
+                        if kind == Some(rustls::HandshakeKind::FullWithHelloRetryRequest) {
+                            shared.repeated_handshakes.fetch_add(1, Ordering::Relaxed);
+                        }
                         serve_connection(stream, shared).await;
                     }
                 }
