@@ -3,7 +3,7 @@
 use super::input::{Input, Place, RECORD_BYTES_MAX, ReadError, Stream};
 use super::record::{Record, not_an_object};
 use serde::Deserialize;
-use serde_json::value::RawValue;
+use serde::de::IgnoredAny;
 use std::io::{self, BufRead, Read};
 
 pub(crate) struct ArrayReader {
@@ -50,19 +50,20 @@ impl ArrayReader {
         }
 
         let element = self.read_element(place)?;
-        self.line += element.get().matches('\n').count() as u64;
-        place
-            .locate(Record::parse(element.get().as_bytes()))
-            .map(Some)
+        self.line += element.iter().filter(|byte| **byte == b'\n').count() as u64;
+        place.locate(Record::parse(&element)).map(Some)
     }
 
-    fn read_element(&mut self, place: Place) -> Result<Box<RawValue>, ReadError> {
-        let mut bounded = self.stream.by_ref().take(RECORD_BYTES_MAX);
-        let element = Box::deserialize(&mut serde_json::Deserializer::from_reader(&mut bounded));
-        match element {
-            Ok(element) => Ok(element),
+    fn read_element(&mut self, place: Place) -> Result<Vec<u8>, ReadError> {
+        let mut element = Recording {
+            source: self.stream.by_ref().take(RECORD_BYTES_MAX),
+            bytes: Vec::new(),
+        };
+        let mut parser = serde_json::Deserializer::from_reader(&mut element);
+        match IgnoredAny::deserialize(&mut parser) {
+            Ok(IgnoredAny) => Ok(element.bytes),
             Err(error) if error.is_io() => Err(ReadError::Io(error.into())),
-            Err(_) if bounded.limit() == 0 => Err(ReadError::TooLong(place)),
+            Err(_) if element.source.limit() == 0 => Err(ReadError::TooLong(place)),
             Err(error) => Err(ReadError::Broken(place, not_an_object(&error))),
         }
     }
@@ -89,5 +90,19 @@ impl ArrayReader {
 
     fn broken(&self, why: &str) -> ReadError {
         ReadError::Broken(Place::line(self.line), why.into())
+    }
+}
+
+/// Keeps a copy of what is read.
+struct Recording<R> {
+    source: R,
+    bytes: Vec<u8>,
+}
+
+impl<R: Read> Read for Recording<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.source.read(buffer)?;
+        self.bytes.extend_from_slice(&buffer[..length]);
+        Ok(length)
     }
 }

@@ -3,11 +3,9 @@
 use super::fault::Fault;
 use crate::output::short_key;
 use clap::ValueEnum;
-use serde::de::{Deserializer, MapAccess, Visitor};
-use serde_json::value::{RawValue, to_raw_value};
+use serde::de::{DeserializeOwned, IgnoredAny};
 use std::borrow::Cow;
-use std::collections::BTreeSet;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How many fields a message lists.
 const FIELDS_LISTED_MAX: usize = 100;
@@ -63,16 +61,24 @@ impl RecordFormat {
 /// An error that is a `String` completes a sentence about the record's line or item.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
-    fields: Vec<(String, Box<RawValue>)>,
+    /// Each name, and the JSON text of its value. That is no `RawValue`, which refuses an object
+    /// that has the library's private field name.
+    fields: Vec<(String, String)>,
 }
 
 impl Record {
     pub(crate) fn parse(json: &[u8]) -> Result<Self, Fault> {
-        let mut parser = serde_json::Deserializer::from_slice(json);
-        let record = parser
-            .deserialize_map(RecordVisitor)
-            .and_then(|record| parser.end().map(|()| record))
+        // This only checks the syntax, since a map loses the order of the fields and repeated names.
+        serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(json)
             .map_err(|error| not_an_object(&error))?;
+
+        let mut record = Self::default();
+        let mut rest = after(b'{', json);
+        while let Some((name, value, following)) = rest.and_then(split_field) {
+            let value = str::from_utf8(value).map_err(|_| Fault::NotText)?;
+            record.fields.push((name, value.to_owned()));
+            rest = after(b',', following);
+        }
         check_distinct(record.names())?;
         Ok(record)
     }
@@ -134,13 +140,13 @@ impl Record {
         Ok(())
     }
 
-    fn find(&self, path: &str) -> Option<Box<RawValue>> {
+    fn find(&self, path: &str) -> Option<String> {
         if let Some((_, value)) = self.fields.iter().find(|(name, _)| name == path) {
             return Some(value.clone());
         }
         self.fields.iter().find_map(|(name, value)| {
             let rest = path.strip_prefix(name.as_str())?.strip_prefix('.')?;
-            Self::parse(value.get().as_bytes()).ok()?.find(rest)
+            Self::parse(value.as_bytes()).ok()?.find(rest)
         })
     }
 
@@ -152,7 +158,7 @@ impl Record {
             if key_of(value).is_ok() {
                 paths.push(format!("{prefix}{name}"));
             } else if depth < SUGGESTED_DEPTH_MAX
-                && let Ok(nested) = Self::parse(value.get().as_bytes())
+                && let Ok(nested) = Self::parse(value.as_bytes())
             {
                 nested.collect_key_paths(&format!("{prefix}{name}."), depth + 1, paths);
             }
@@ -177,7 +183,7 @@ impl Record {
 
     /// Adds a field, whose name must be new.
     pub(super) fn push_text(&mut self, name: &str, text: &str) -> Result<(), String> {
-        let value = to_raw_value(text).map_err(|error| error.to_string())?;
+        let value = serde_json::to_string(text).map_err(|error| error.to_string())?;
         self.fields.push((name.to_owned(), value));
         Ok(())
     }
@@ -231,8 +237,8 @@ pub(super) fn not_an_object(error: &serde_json::Error) -> Fault {
 }
 
 /// The error completes a sentence about the field.
-fn key_of(value: &RawValue) -> Result<String, String> {
-    match value.get().as_bytes() {
+fn key_of(value: &str) -> Result<String, String> {
+    match value.as_bytes() {
         b"null" | b"\"\"" => Err("is empty".to_owned()),
         [b'"' | b'-' | b'0'..=b'9', ..] => cell(value),
         _ => Err("is neither text nor a number".to_owned()),
@@ -240,8 +246,8 @@ fn key_of(value: &RawValue) -> Result<String, String> {
 }
 
 /// A string's text, nothing for `null`, and the JSON of any other value.
-fn cell(value: &RawValue) -> Result<String, String> {
-    match value.get() {
+fn cell(value: &str) -> Result<String, String> {
+    match value {
         "null" => Ok(String::new()),
         json if json.starts_with('"') => {
             serde_json::from_str(json).map_err(|_| "has a string that is not Unicode".to_owned())
@@ -251,8 +257,7 @@ fn cell(value: &RawValue) -> Result<String, String> {
 }
 
 /// The JSON without white space outside of strings.
-fn compact(value: &RawValue) -> Cow<'_, str> {
-    let json = value.get();
+fn compact(json: &str) -> Cow<'_, str> {
     if !json.starts_with(['{', '[']) {
         return json.into();
     }
@@ -269,21 +274,22 @@ fn compact(value: &RawValue) -> Cow<'_, str> {
     kept.collect()
 }
 
-/// Unlike a map, it keeps the order of the fields, and repeated names.
-struct RecordVisitor;
+/// The name of the field at the start of `json`, the text of its value, and what follows.
+fn split_field(json: &[u8]) -> Option<(String, &[u8], &[u8])> {
+    let (name, rest) = split_value(json)?;
+    let value = after(b':', rest)?.trim_ascii_start();
+    let (IgnoredAny, following) = split_value(value)?;
+    Some((name, &value[..value.len() - following.len()], following))
+}
 
-impl<'de> Visitor<'de> for RecordVisitor {
-    type Value = Record;
+/// What follows `sign`, if only white space precedes it.
+pub(super) fn after(sign: u8, json: &[u8]) -> Option<&[u8]> {
+    json.trim_ascii_start().strip_prefix(&[sign])
+}
 
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Record, A::Error> {
-        let mut fields = Vec::new();
-        while let Some(field) = map.next_entry()? {
-            fields.push(field);
-        }
-        Ok(Record { fields })
-    }
+/// The value at the start of `json`, and what follows it.
+pub(super) fn split_value<T: DeserializeOwned>(json: &[u8]) -> Option<(T, &[u8])> {
+    let mut values = serde_json::Deserializer::from_slice(json).into_iter();
+    let value = values.next()?.ok()?;
+    Some((value, &json[values.byte_offset()..]))
 }

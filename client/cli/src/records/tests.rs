@@ -117,7 +117,7 @@ fn a_file_that_would_be_misread_is_refused() {
         ),
         (
             b"[{\"id\":\"K\xf6ln\"}]",
-            "end: line 1 (record 1) has bytes that",
+            "line 1 (record 1) has bytes that",
         ),
         (
             b"{\"rows\":[{\"id\":\"\xf6\"}]}",

@@ -4,7 +4,8 @@
 
 use super::fault::Fault;
 use super::input::Input;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use super::record::{after, split_value};
+use serde::de::IgnoredAny;
 
 /// How many objects may enclose an array, as two do in `{"data":{"rows":[…]}}`.
 const DEPTH_MAX: usize = 3;
@@ -64,15 +65,4 @@ impl Outline {
             json = after(b',', rest)?;
         }
     }
-}
-
-/// What follows `sign`, if only white space precedes it.
-fn after(sign: u8, json: &[u8]) -> Option<&[u8]> {
-    json.trim_ascii_start().strip_prefix(&[sign])
-}
-
-fn split_value<T: DeserializeOwned>(json: &[u8]) -> Option<(T, &[u8])> {
-    let mut values = serde_json::Deserializer::from_slice(json).into_iter();
-    let value = values.next()?.ok()?;
-    Some((value, &json[values.byte_offset()..]))
 }
