@@ -131,7 +131,107 @@ fn the_commands_that_errors_suggest_import_the_file() {
             &[one],
         ),
         (r"printf 'id,n\n1,ö' | gzip", BY_ID, &[one]),
+        (
+            r"printf 'id,n\n1,ö'",
+            "--pk in --sk-field id --encoding utf-16le",
+            &[one],
+        ),
+        (r"printf 'id,n\n1,éé\366'", BY_ID, &["id,n\n1,Ã©Ã©ö\n", ""]),
+        (
+            r#"printf '{"_id":{"$oid":"5f"}}\n{"_id":7}'"#,
+            "--pk in --sk-field _id",
+            &[&format!("{oid}7\n")],
+        ),
     ]);
+}
+
+#[test]
+fn a_second_attempt_does_not_collide_with_the_records_of_the_first() {
+    let (program, _home) = at_home("second-attempt");
+    // The file, the options, which suggestion is taken, and the partition with its table after it.
+    for (file, options, choice, partition, table) in [
+        (
+            r"id\na\n\366",
+            "--pk a --sk-row-number",
+            0,
+            "a",
+            "id\na\nö\n",
+        ),
+        (
+            r"id\néé\n\366",
+            "--pk b --sk-row-number",
+            0,
+            "b-2",
+            "id\nÃ©Ã©\nö\n",
+        ),
+        (
+            r"p,n\nc,éé\nc,\366",
+            "--pk-field p --sk-row-number",
+            0,
+            "c",
+            "p,n\nc,Ã©Ã©\nc,ö\n",
+        ),
+        (
+            r"Title\nid\n1\n2,3",
+            "--pk d --sk-row-number",
+            0,
+            "d",
+            "Title\nid\n1\n\"2,3\"\n",
+        ),
+        (
+            r"Title\n\nid,n\n1,2",
+            "--pk e --sk-row-number",
+            1,
+            "e",
+            "id,n\n1,2\n",
+        ),
+        (
+            r"Title\nid,n\n1,2\n3",
+            "--pk f --sk-row-number --skip-errors --allow-short-rows",
+            1,
+            "f-2",
+            "id,n\n1,2\n3,\n",
+        ),
+        (
+            r#"id\n"a"\nb;c"#,
+            "--pk g --sk-row-number --delimiter ';'",
+            0,
+            "g-2",
+            "id\n\"\"\"a\"\"\"\nb;c\n",
+        ),
+        (
+            r#"{"_id":1}\n{"_id":{"$oid":2}}"#,
+            "--pk h --sk-field _id",
+            0,
+            "h",
+            "_id\n1\n\"{\"\"$oid\"\":2}\"\n",
+        ),
+    ] {
+        let first = program.shell(&format!("printf '{file}' >in; k2v-cli import in {options}"));
+        check(&first, 1, &[]);
+        check(&program.shell(suggested(&first)[choice]), 0, &[]);
+
+        let export = program.ok(&format!("export {partition} --format csv"));
+        assert_eq!(export.text(), table, "{file}: {first:?}");
+    }
+}
+
+#[test]
+fn the_empty_rows_of_a_single_column_keep_their_numbers() {
+    let (program, home) = at_home("empty-rows");
+    home.write("in", "n\na\n\nc\n\n");
+    check(
+        &program.run("import in --pk p --sk-row-number"),
+        0,
+        &["4 written"],
+    );
+    assert_eq!(program.ok("get p 0000000003").json()["n"], "c");
+
+    check(
+        &program.run("import in --pk q --sk-field n"),
+        0,
+        &["2 written"],
+    );
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //!
 //! The `csv` crate accepts any input: a stray quote is dropped, or swallows the rows after it. And
 //! its line numbers are too low after CRLF or a blank line. So each row is compared with the bytes
-//! that it was parsed from, and the lines are counted in those.
+//! that it was parsed from, and the lines are counted in those. It also drops blank lines,
+//! which in a table of one column are rows.
 
 use super::dialect::{Dialect, Quotes, ReadOptions, has_regular_quotes};
 use super::fault::Fault;
@@ -12,6 +13,7 @@ use super::record::{Record, check_distinct, no_such_field};
 use csv::{ByteRecord, StringRecord};
 use std::collections::VecDeque;
 use std::io::{self, Read};
+use std::ops::Range;
 
 const STRAY_QUOTE: &str = "has a quote that does not close at the end of its cell";
 
@@ -23,6 +25,12 @@ pub(crate) struct CsvReader {
     cells_min: usize,
     row: ByteRecord,
     lines: LineCounter,
+    has_blank_rows: bool,
+    /// The blank lines before `row` that are not returned yet.
+    blank_lines: Range<u64>,
+    /// The result of reading `row`, while it waits for the blank lines.
+    waiting: Option<Result<Option<Place>, ReadError>>,
+    is_at_first_row: bool,
 }
 
 impl CsvReader {
@@ -39,12 +47,17 @@ impl CsvReader {
             cells_min: 0,
             row: ByteRecord::new(),
             lines: LineCounter::default(),
+            has_blank_rows: false,
+            blank_lines: 0..0,
+            waiting: None,
+            is_at_first_row: true,
         };
 
         if let Some(place) = reader.read_row()? {
             reader.names = names(&reader.row, &options.key_fields)
                 .map_err(|fault| ReadError::Broken(place, fault))?;
         }
+        reader.has_blank_rows = reader.names.len() == 1 && !options.skips_blank_lines;
         if !options.allows_short_rows {
             // Nothing is missing if a row omits the columns at the end that have no name.
             let last_named = (0..reader.row.len()).rfind(|index| !reader.row[*index].is_empty());
@@ -54,12 +67,28 @@ impl CsvReader {
     }
 
     pub(super) fn read(&mut self) -> Result<Option<(Place, Record)>, ReadError> {
-        let place = self.read_row()?;
-        place.map(|place| place.locate(self.record())).transpose()
+        let row = self.waiting.take().unwrap_or_else(|| self.read_row());
+        let is_first = std::mem::take(&mut self.is_at_first_row);
+        let Some(line) = self.blank_lines.next().filter(|_| self.has_blank_rows) else {
+            let locate = |place: Place| place.locate(self.record(&self.row));
+            return row?.map(locate).transpose();
+        };
+
+        // This is more likely a title above a table, and then the blank lines must not be imported.
+        if is_first
+            && let Ok(Some(place)) = row
+            && let Err(fault @ Fault::RowLength { .. }) = self.record(&self.row)
+        {
+            return Err(ReadError::Broken(place, fault));
+        }
+
+        self.waiting = Some(row);
+        let record = self.record(&ByteRecord::from(vec![""]));
+        Place::line(line).locate(record).map(Some)
     }
 
-    fn record(&self) -> Result<Record, Fault> {
-        let cells = self.row.len();
+    fn record(&self, row: &ByteRecord) -> Result<Record, Fault> {
+        let cells = row.len();
         let names = self.names.len();
         if !(self.cells_min..=names).contains(&cells) {
             return Err(Fault::RowLength { cells, names });
@@ -67,13 +96,14 @@ impl CsvReader {
 
         let mut record = Record::default();
         for (index, name) in self.names.iter().enumerate() {
-            let cell = self.row.get(index).unwrap_or_default();
+            let cell = row.get(index).unwrap_or_default();
             record.push_text(name, str::from_utf8(cell).map_err(|_| Fault::NotText)?)?;
         }
         Ok(record)
     }
 
     fn read_row(&mut self) -> Result<Option<Place>, ReadError> {
+        self.blank_lines = 0..0;
         let start = self.parser.position().byte();
         let is_row = self
             .parser
@@ -85,8 +115,10 @@ impl CsvReader {
 
         let blank = bytes.iter().take_while(|byte| is_line_end(byte)).count();
         let (blank, text) = bytes.split_at(blank);
+        let first_line = self.lines.ended + 1;
         self.lines.pass(blank);
         let place = Place::line(self.lines.ended + 1);
+        self.blank_lines = first_line..place.line;
         self.lines.pass(text);
 
         if length >= RECORD_BYTES_MAX {

@@ -19,6 +19,8 @@ pub(crate) struct ReadOptions<'a> {
     /// Only for CSV.
     pub(crate) delimiter: Option<u8>,
     pub(crate) allows_short_rows: bool,
+    /// Otherwise, a blank line in a table of one column is a row with an empty cell.
+    pub(crate) skips_blank_lines: bool,
     /// A table's header must name them.
     pub(crate) key_fields: Vec<&'a str>,
 }
@@ -71,7 +73,10 @@ impl Dialect {
         if best.columns > 1 && rivals.contains(&'\t') {
             return dialect(b'\t', Quotes::Unknown);
         }
-        if best.has_even_rows && rivals.len() > 1 && options.key_fields.is_empty() {
+
+        // If no delimiter gives the header the key fields, that is the fault to report.
+        let has_keys = best.names_keys || options.key_fields.is_empty();
+        if best.columns > 1 && rivals.len() > 1 && has_keys {
             return Err(Fault::UnclearDelimiter(rivals));
         }
         dialect(best.delimiter, Quotes::Enclose)
@@ -112,8 +117,9 @@ struct Fit {
     /// False if the first cell is quoted, and another delimiter follows it.
     ends_first_cell: bool,
     columns: usize,
-    /// Whether there are several columns, and as many in each row.
-    has_even_rows: bool,
+    /// Whether it splits the header and some row. That the rows are even would prove nothing: one
+    /// short row spoils that for the real delimiter, and decimal commas achieve it for a false one.
+    splits_rows: bool,
 }
 
 impl Fit {
@@ -133,7 +139,7 @@ impl Fit {
             names_keys: !key_fields.is_empty() && key_fields.iter().all(is_named),
             ends_first_cell: has_regular_quotes(head, &first_cell),
             columns,
-            has_even_rows: columns > 1 && rows.take(ROWS_COMPARED).all(|row| row.len() == columns),
+            splits_rows: columns > 1 && rows.take(ROWS_COMPARED).any(|row| row.len() > 1),
         }
     }
 
@@ -141,7 +147,7 @@ impl Fit {
         [
             self.names_keys,
             self.ends_first_cell,
-            self.has_even_rows,
+            self.splits_rows,
             self.columns > 1,
         ]
     }

@@ -17,6 +17,8 @@ pub(crate) enum Fault {
     UnmarkedUtf16(&'static Encoding),
     #[error("is UTF-8, which would be garbled if it were read as {}", .0.name())]
     WrongEncoding(&'static Encoding),
+    #[error("is not UTF-16")]
+    NotUtf16,
     #[error("has bytes that are not text in its encoding")]
     NotText,
     /// With the number of their lines.

@@ -5,13 +5,17 @@ use super::fault::Fault;
 use crate::encoding::{Foreign, without_mark};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use std::fmt;
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Cursor, Read, Seek, Write};
+use tempfile::SpooledTempFile;
 
 /// The longest record that is read into memory: longer than the largest item that a server allows.
 pub(super) const RECORD_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// How much of a file is read ahead to recognise its form: a header of some thousand columns.
 const HEAD_BYTES_MAX: u64 = 64 * 1024;
+
+/// If more than this is read ahead to check an encoding, it waits in a temporary file.
+const MEMORY_BYTES_MAX: usize = 1024 * 1024;
 
 pub(super) type Stream = BufReader<Box<dyn Read>>;
 
@@ -28,6 +32,8 @@ pub(crate) struct Input {
 pub(crate) enum TextEncoding {
     /// UTF-8, although the start of the file does not show it.
     Assumed,
+    /// UTF-8, as most of the start of the file is.
+    Apparent,
     Known(&'static Encoding),
 }
 
@@ -41,6 +47,13 @@ impl Input {
         input.encoding = encoding_of(&input.head, named).map_err(ReadError::Unreadable)?;
         if let Some((_, mark_bytes)) = Encoding::for_bom(&input.head) {
             input.head.drain(..mark_bytes);
+        } else if let Some(named) = named
+            && named.is_single_byte()
+            && is_mostly_utf_8(&input.head)
+            && input.is_all_utf_8()?
+        {
+            // Such an encoding accepts any bytes, so no later check would notice.
+            return Err(ReadError::Unreadable(Fault::WrongEncoding(named)));
         }
 
         match input.encoding {
@@ -63,6 +76,36 @@ impl Input {
             rest,
             encoding,
         })
+    }
+
+    /// Reads ahead to the first byte that is not UTF-8, and keeps what it has read. The head cannot
+    /// tell: a file with a later such byte could then be read neither with its encoding nor without.
+    fn is_all_utf_8(&mut self) -> io::Result<bool> {
+        let Some(mut rest) = self.rest.take() else {
+            return Ok(str::from_utf8(&self.head).is_ok());
+        };
+
+        let mut kept = SpooledTempFile::new(MEMORY_BYTES_MAX);
+        let mut unchecked = self.head.clone();
+        let is_valid = loop {
+            match str::from_utf8(&unchecked) {
+                Ok(_) => unchecked.clear(),
+                Err(error) if error.error_len().is_some() => break false,
+                // The next bytes may complete the last character.
+                Err(error) => _ = unchecked.drain(..error.valid_up_to()),
+            }
+
+            let cut = unchecked.len();
+            let mut chunk = rest.by_ref().take(HEAD_BYTES_MAX);
+            if chunk.read_to_end(&mut unchecked)? == 0 {
+                break cut == 0;
+            }
+            kept.write_all(&unchecked[cut..])?;
+        };
+
+        kept.rewind()?;
+        self.rest = Some(Box::new(kept.chain(rest)));
+        Ok(is_valid)
     }
 
     /// The start, without a byte order mark.
@@ -114,17 +157,31 @@ fn encoding_of(head: &[u8], named: Option<&'static Encoding>) -> Result<TextEnco
     }
 
     match (marked, named) {
-        // Such an encoding accepts any bytes, so no later check would notice.
-        (None, Some(named)) if named.is_single_byte() && is_mostly_utf_8(head) => {
-            Err(Fault::WrongEncoding(named))
+        (None, Some(named)) if is_utf_16 && !has_utf_16_lines(head, named) => {
+            let other = if named == UTF_16LE {
+                UTF_16BE
+            } else {
+                UTF_16LE
+            };
+            match has_utf_16_lines(head, other) {
+                true => Err(Fault::UnmarkedUtf16(other)),
+                false => Err(Fault::NotUtf16),
+            }
         }
         (Some(encoding), _) | (None, Some(encoding)) => Ok(TextEncoding::Known(encoding)),
         // No other encoding would help a file with zero bytes, which is binary.
-        (None, None) if is_mostly_utf_8(head) || head.contains(&0) => {
-            Ok(TextEncoding::Known(UTF_8))
-        }
+        (None, None) if head.contains(&0) => Ok(TextEncoding::Known(UTF_8)),
+        (None, None) if is_mostly_utf_8(head) => Ok(TextEncoding::Apparent),
         (None, None) => Ok(TextEncoding::Assumed),
     }
+}
+
+/// Whether the file, in this kind of UTF-16, has a line end or begins with ASCII, as JSON does.
+/// Almost any bytes are valid UTF-16. Those of another encoding give one long line, which would pass
+/// for a header without rows.
+fn has_utf_16_lines(head: &[u8], encoding: &'static Encoding) -> bool {
+    let (text, _) = encoding.decode_without_bom_handling(head);
+    text.chars().next().is_none_or(|first| first.is_ascii()) || text.contains(['\r', '\n'])
 }
 
 /// Whether most of what is not ASCII is valid UTF-8, as it hardly ever is in another encoding.

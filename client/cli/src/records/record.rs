@@ -89,6 +89,9 @@ impl Record {
 
     /// A field as a key: its text, or its number as it is written. Unless a field has the whole
     /// `path` as its name, a dot leads into a nested object.
+    ///
+    /// MongoDB wraps a value in the name of its type, as in `{"$oid":…}`, and the records of one
+    /// file may have different types. So a last step with `$` also accepts another type, or none.
     pub(crate) fn key(&self, path: &str) -> Result<String, Fault> {
         let why = match self.find(path).as_deref().map(key_of) {
             Some(Ok(key)) => return Ok(key),
@@ -146,7 +149,14 @@ impl Record {
         }
         self.fields.iter().find_map(|(name, value)| {
             let rest = path.strip_prefix(name.as_str())?.strip_prefix('.')?;
-            Self::parse(value.as_bytes()).ok()?.find(rest)
+            let is_type = rest.starts_with('$') && !rest.contains('.');
+            let Ok(nested) = Self::parse(value.as_bytes()) else {
+                return is_type.then(|| value.clone());
+            };
+            match nested.fields.as_slice() {
+                [(other, typed)] if is_type && other.starts_with('$') => Some(typed.clone()),
+                _ => nested.find(rest),
+            }
         })
     }
 

@@ -1,6 +1,6 @@
 use super::*;
 use clap::ValueEnum;
-use encoding_rs::{Encoding, SHIFT_JIS, UTF_16LE, WINDOWS_1252};
+use encoding_rs::{Encoding, SHIFT_JIS, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::io::Cursor;
@@ -214,13 +214,42 @@ fn without_key_fields_the_rows_choose_the_delimiter() {
         ("\"a\",\"b;c\"\n1,2;3", r#"2 {"a":"1","b;c":"2;3"}"#),
         ("a|b\n1|2", r#"2 {"a":"1","b":"2"}"#),
         ("#,a\n1,2", r##"2 {"#":"1","a":"2"}"##),
-        (
-            "a,b;c\n1,2;3",
-            "end: the file is a table with more than one possible delimiter",
-        ),
     ] {
         assert_eq!(read_as(file, None, &[]), [first]);
     }
+}
+
+#[test]
+fn a_ragged_row_does_not_decide_between_two_delimiters() {
+    for last in ["Birne;0,80;gelb", "Birne;0,80", "Birne;0,80;gelb;weich"] {
+        let file = format!("Name;Preis, EUR;Notiz\nApfel;1,20;rot\n{last}\n");
+        assert_eq!(
+            read_as(&file, None, &[]),
+            ["end: the file is a table with more than one possible delimiter"]
+        );
+
+        // A key field or a tab decides.
+        let first = r#"2 {"Name":"Apfel","Preis, EUR":"1,20","Notiz":"rot"}"#;
+        assert_eq!(read_as(&file, None, &["Name"])[0], first);
+        assert_eq!(read_as(file.replace(';', "\t"), None, &[])[0], first);
+    }
+}
+
+#[test]
+fn a_blank_line_is_a_row_of_a_single_column() {
+    for end in ["\n", "\r\n", "\r"] {
+        let file = ["", "a", "", "1", "", "", "2", "", ""].join(end);
+        let cells = (3..).zip(["", "1", "", "", "2", ""]);
+        let rows = Vec::from_iter(cells.map(|(line, cell)| format!(r#"{line} {{"a":"{cell}"}}"#)));
+        for format in [None, Some(RecordFormat::Csv), Some(RecordFormat::TsvPlain)] {
+            assert_eq!(read_as(&file, format, &[]), rows, "{end:?}");
+        }
+    }
+
+    assert_eq!(
+        read_as("Title\n\na,b\n1,2\n", None, &[]),
+        ["end: line 3 has 2 cells, but the header has 1"]
+    );
 }
 
 #[test]
@@ -257,6 +286,12 @@ fn a_path_leads_to_a_nested_key_unless_a_field_has_that_name() {
         assert_eq!(parse(nested).key(path).unwrap(), key);
     }
     assert!(parse(nested).key("_id.$oid.x").is_err());
+
+    for id in ["7", r#""7""#, r#"{"$numberInt":"7"}"#] {
+        let record = parse(&format!(r#"{{"_id":{id}}}"#));
+        assert_eq!(record.key("_id.$oid").unwrap(), "7");
+        assert!(record.key("_id.oid").is_err());
+    }
 
     let exported = |key, format| {
         let mut record = parse(r#"{"_id":{"$oid":"5f"}}"#);
@@ -310,6 +345,45 @@ fn bytes_that_are_invalid_in_their_encoding_spoil_only_their_record() {
         [r#"2 {"a":"€"}"#]
     );
     assert!(read("a\n€".as_bytes(), WINDOWS_1252)[0].contains("garbled"));
+}
+
+#[test]
+fn a_file_is_not_read_as_utf_16_unless_it_is() {
+    let read =
+        |file: &[u8], encoding| read_from(input(file, Some(encoding)), &ReadOptions::default());
+    for file in [&b"id,n\n1,a\n"[..], b"id\n\xf6\n", b"{\"id\":1}"] {
+        assert_eq!(read(file, UTF_16LE), ["end: the file is not UTF-16"]);
+        assert_eq!(read(file, UTF_16BE), ["end: the file is not UTF-16"]);
+    }
+
+    // The first character has a zero byte, like ASCII in the other byte order.
+    let units = "一\n二".encode_utf16();
+    let file = Vec::from_iter(units.flat_map(u16::to_le_bytes));
+    assert_eq!(read(&file, UTF_16LE), [r#"2 {"一":"二"}"#]);
+    assert_eq!(
+        read(b"a\0\n\x001\0", UTF_16BE),
+        ["end: the file is UTF-16 without a byte order mark"]
+    );
+}
+
+#[test]
+fn a_single_byte_encoding_is_refused_only_if_the_whole_file_is_utf_8() {
+    let read = |file: &[u8]| read_from(input(file, Some(WINDOWS_1252)), &ReadOptions::default());
+    // The longer files end beyond the head, and their chunks end within characters.
+    for rows in [2, 140] {
+        let utf_8 = format!("ab\n{}", format!("{}\n", "é".repeat(500)).repeat(rows));
+        assert!(read(utf_8.as_bytes())[0].contains("garbled"));
+
+        for (end, last) in [(&b"\xf6\n"[..], "ö"), (b"\xc3", "Ã")] {
+            let cells = vec!["Ã©".repeat(500); rows]
+                .into_iter()
+                .chain([last.into()]);
+            let expected = (2..).zip(cells);
+            let expected = expected.map(|(line, cell)| format!(r#"{line} {{"ab":"{cell}"}}"#));
+            let found = read(&[utf_8.as_bytes(), end].concat());
+            assert_eq!(found, Vec::from_iter(expected));
+        }
+    }
 }
 
 #[test]

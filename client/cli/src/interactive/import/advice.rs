@@ -1,6 +1,6 @@
 //! The commands that errors suggest: the user's own, changed so that it reads the file.
 
-use super::Import;
+use super::{Existing, Import};
 use crate::connection::ConnectionOptions;
 use crate::output::quoted;
 use crate::records::{Fault, RecordFormat, TextEncoding};
@@ -13,6 +13,15 @@ use std::path::Path;
 const ARRAYS_LISTED_MAX: usize = 5;
 
 const JQ_ROUNDS: &str = "Before version 1.7, jq rounds numbers of more than 15 digits.";
+
+/// What the bucket holds of the file already.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Imported {
+    Nothing,
+    /// Records that another encoding would read the same.
+    Ascii,
+    OtherText,
+}
 
 /// A command of `import`, from which others are derived.
 #[derive(Clone)]
@@ -39,21 +48,18 @@ impl Advice {
         Self { encoding, ..self }
     }
 
-    /// The commands that avoid a fault, if there are any. `has_items` tells whether the bucket has
-    /// records of this file already.
-    pub(super) fn remedy(&self, fault: &Fault, has_items: bool) -> Option<String> {
+    /// The commands that avoid a fault, if there are any.
+    pub(super) fn remedy(&self, fault: &Fault, imported: Imported) -> Option<String> {
+        let has_items = imported != Imported::Nothing;
         Some(match fault {
             Fault::Packed { filter, .. } => self.piped(filter).offer("Convert it on the way"),
             Fault::UnmarkedUtf16(encoding) => {
                 self.decoded(Some(encoding)).offer("Name its encoding")
             }
-            Fault::WrongEncoding(_) => self.decoded(None).offer("Leave out the encoding"),
-            Fault::NotText if self.encoding == TextEncoding::Assumed => {
-                self.decoded(Some(WINDOWS_1252)).offer(
-                    "It is not UTF-8, so name its encoding. Common ones are windows-1250 (Central \
-                     Europe), windows-1251 (Cyrillic), shift_jis, gbk and, for Western languages",
-                )
+            Fault::WrongEncoding(_) | Fault::NotUtf16 => {
+                self.decoded(None).offer("Leave out the encoding")
             }
+            Fault::NotText => self.for_encoding(imported)?,
             Fault::Comments(lines) => self.for_comments(*lines),
             Fault::DelimiterLine => self.piped_as_text("tail -n +2").offer("Leave it out"),
             Fault::UnclearDelimiter(delimiters) => self.for_delimiters(delimiters),
@@ -61,14 +67,14 @@ impl Advice {
             Fault::RowLength { cells, names } if cells < names => self
                 .changed(|import| import.records.allow_short_rows = true)
                 .offer("If rows omit their last cells, and the file is not cut off"),
-            Fault::RowLength { names: 1, .. } => self.for_single_name(),
+            Fault::RowLength { names: 1, .. } => self.for_single_name(has_items),
             Fault::Wrapped(arrays) => self.for_arrays(arrays),
             Fault::Unclosed | Fault::Continued => {
                 let purpose = format!(
                     "--skip-errors skips a line that is merely cut off. {JQ_ROUNDS} \
                      If objects span several lines"
                 );
-                self.through_jq(".").offer(&purpose)
+                self.through_jq(".").offer_rereading(&purpose, has_items)
             }
             Fault::NoKey {
                 field,
@@ -81,7 +87,7 @@ impl Advice {
                  concurrent values.\n{}",
                 self.for_numbers(has_items)
             ),
-            Fault::NotText | Fault::RowLength { .. } | Fault::Other(_) => return None,
+            Fault::RowLength { .. } | Fault::Other(_) => return None,
         })
     }
 
@@ -118,6 +124,47 @@ impl Advice {
         format!("{purpose}{input}:\n  {}", self.command())
     }
 
+    /// The same for a command that reads the earlier records differently, or gives them other
+    /// numbers. If the bucket `has_items` of the first reading, it must not collide with those.
+    fn offer_rereading(&self, purpose: &str, has_items: bool) -> String {
+        if !has_items {
+            return self.offer(purpose);
+        }
+
+        let Some(partition) = &self.import.records.pk else {
+            // The records choose their partitions, so there is no way around the earlier ones.
+            let replacing = self.changed(|import| import.existing = Some(Existing::Replace));
+            return replacing.offer(&format!(
+                "{purpose} (this replaces every item that has a key of the file, because the \
+                 records so far may be misread)"
+            ));
+        };
+        let apart = self.changed(|import| {
+            import.records.pk = Some(format!("{partition}-2"));
+            // Repeated keys still need a merge, but nothing may overwrite another partition.
+            import.existing.take_if(|how| *how == Existing::Replace);
+        });
+        apart.offer(&format!(
+            "{purpose} (in another partition, because the records so far may be misread)"
+        ))
+    }
+
+    fn for_encoding(&self, imported: Imported) -> Option<String> {
+        let finding = match self.encoding {
+            TextEncoding::Assumed => "It is not UTF-8, so",
+            TextEncoding::Apparent => {
+                "Most of it is UTF-8, which another encoding would garble. If that is only chance,"
+            }
+            TextEncoding::Known(_) => return None,
+        };
+        let purpose = format!(
+            "{finding} name its encoding. Common ones are windows-1250 (Central Europe), \
+             windows-1251 (Cyrillic), shift_jis, gbk and, for Western languages"
+        );
+        let decoded = self.decoded(Some(WINDOWS_1252));
+        Some(decoded.offer_rereading(&purpose, imported == Imported::OtherText))
+    }
+
     fn for_comments(&self, lines: usize) -> String {
         let without = self.piped_as_text(&format!("tail -n +{}", lines + 1));
         let as_header = self.in_format(RecordFormat::Csv);
@@ -128,12 +175,17 @@ impl Advice {
         .join("\n")
     }
 
-    fn for_single_name(&self) -> String {
+    fn for_single_name(&self, has_items: bool) -> String {
+        // Only with one of these options can an earlier row have lost its quotes.
+        let records = &self.import.records;
+        let is_quoted = records.format.is_some() || records.delimiter.is_some();
         [
-            self.in_format(RecordFormat::TsvPlain)
-                .offer("If the file has one column, and its commas are part of the text"),
+            self.in_format(RecordFormat::TsvPlain).offer_rereading(
+                "If the file has one column, and its commas are part of the text",
+                has_items && is_quoted,
+            ),
             self.piped_as_text("tail -n +2")
-                .offer("If the first line is a title"),
+                .offer_rereading("If the first line is a title", has_items),
         ]
         .join("\n")
     }
@@ -213,7 +265,14 @@ impl Advice {
     }
 
     fn in_format(&self, format: RecordFormat) -> Self {
-        self.changed(|import| import.records.format = Some(format))
+        self.changed(|import| {
+            import.records.format = Some(format);
+            // Only CSV takes one.
+            import
+                .records
+                .delimiter
+                .take_if(|_| format != RecordFormat::Csv);
+        })
     }
 
     fn decoded(&self, encoding: Option<&'static Encoding>) -> Self {

@@ -5,7 +5,7 @@ mod seen_keys;
 mod source;
 mod survey;
 
-use self::advice::Advice;
+use self::advice::{Advice, Imported};
 use self::seen_keys::SeenKeys;
 use self::source::{RecordOptions, Source};
 use self::survey::expect_export;
@@ -106,6 +106,8 @@ struct Run<'a> {
     group: Group,
     /// The places of the group that was applied last. The writer numbers its items by their index.
     places: Vec<Place>,
+    /// Whether all valid records so far are ASCII.
+    is_ascii: bool,
     tally: Tally,
     skipped: Skipped,
 }
@@ -163,13 +165,13 @@ impl Import {
         let globals = &session.globals;
         let advice = Advice::new(&self, globals.options.or_short(&globals.short));
         let input = Input::new(Box::new(bar.wrap_read(file)), self.encoding)
-            .map_err(|error| self.unreadable(error, &advice))?;
+            .map_err(|error| self.unreadable(error, &advice, Imported::Nothing))?;
         let advice = advice.with_encoding(input.encoding());
         if !self.records.are_given() {
             expect_export(&input, &advice)?;
         }
-        let source =
-            Source::open(input, &self.records).map_err(|error| self.unreadable(error, &advice))?;
+        let source = Source::open(input, &self.records)
+            .map_err(|error| self.unreadable(error, &advice, Imported::Nothing))?;
 
         // A merge replaces nothing, and numbers do not repeat.
         let needs_distinct_keys =
@@ -196,6 +198,7 @@ impl Import {
             seen: needs_distinct_keys.then(SeenKeys::new),
             group: Group::default(),
             places: Vec::new(),
+            is_ascii: true,
             tally: Tally::default(),
             skipped: Skipped::default(),
         };
@@ -205,8 +208,10 @@ impl Import {
         run.report(done)
     }
 
-    fn unreadable(&self, error: ReadError, advice: &Advice) -> Failure {
-        let remedy = error.fault().and_then(|fault| advice.remedy(fault, false));
+    fn unreadable(&self, error: ReadError, advice: &Advice, imported: Imported) -> Failure {
+        let remedy = error
+            .fault()
+            .and_then(|fault| advice.remedy(fault, imported));
         let failure = match error {
             ReadError::Io(error) => Failure::io(format!("read {}", self.name()))(error),
             ReadError::Unreadable(fault) => Failure::other(format!("{} {fault}", self.name())),
@@ -228,7 +233,7 @@ impl Run<'_> {
                 Err(ReadError::Invalid(place, fault)) => self.reject(place, fault).await?,
                 Err(error) => {
                     self.apply().await?;
-                    let failure = self.import.unreadable(error, &self.advice);
+                    let failure = self.import.unreadable(error, &self.advice, self.imported());
                     let next_step = failure.hint();
                     let next_step = next_step
                         .as_deref()
@@ -263,8 +268,15 @@ impl Run<'_> {
     }
 
     fn remedy(&self, fault: &Fault) -> Option<String> {
-        let has_items = self.writer.acknowledged + self.tally.unchanged > 0;
-        self.advice.remedy(fault, has_items)
+        self.advice.remedy(fault, self.imported())
+    }
+
+    fn imported(&self) -> Imported {
+        match self.writer.acknowledged + self.tally.unchanged {
+            0 => Imported::Nothing,
+            _ if self.is_ascii => Imported::Ascii,
+            _ => Imported::OtherText,
+        }
     }
 
     async fn take(&mut self, place: Place, line: Line) -> Result<(), Failure> {
@@ -283,6 +295,8 @@ impl Run<'_> {
         if self.group.is_full() || self.group.holds(&line) {
             self.apply().await?;
         }
+        let mut values = line.v.iter().filter_map(Value::data);
+        self.is_ascii &= values.all(|value| value.is_ascii());
         self.group.push(place, line);
         Ok(())
     }

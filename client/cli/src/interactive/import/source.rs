@@ -95,6 +95,8 @@ impl<'a> Source<'a> {
             format: options.format,
             delimiter: options.delimiter,
             allows_short_rows: options.allow_short_rows,
+            // They have no key, and no record's number depends on them.
+            skips_blank_lines: options.sk_field.is_some(),
             key_fields: fields.map(String::as_str).collect(),
         };
         Ok(Self::Records {

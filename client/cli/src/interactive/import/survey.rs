@@ -1,6 +1,6 @@
 //! What to say about a file that was given without keys, and is no export.
 
-use super::advice::Advice;
+use super::advice::{Advice, Imported};
 use crate::encoding::without_mark;
 use crate::failure::Failure;
 use crate::records::{Fault, Input, ReadError, ReadOptions, Record, RecordReader, field_list};
@@ -57,14 +57,14 @@ struct Obstacle {
 
 /// Collects the valid records near the start of the input.
 fn read_start(input: &Input, advice: &Advice, records: &mut Vec<Record>) -> Result<(), Obstacle> {
-    let check =
-        |error: &ReadError| match error.fault().and_then(|fault| advice.remedy(fault, false)) {
-            Some(remedy) => Err(Obstacle {
-                why: error.to_string(),
-                remedy,
-            }),
-            None => Ok(()),
-        };
+    let remedy_for = |error: &ReadError| advice.remedy(error.fault()?, Imported::Nothing);
+    let check = |error: &ReadError| match remedy_for(error) {
+        Some(remedy) => Err(Obstacle {
+            why: error.to_string(),
+            remedy,
+        }),
+        None => Ok(()),
+    };
 
     let mut reader = match RecordReader::open(input.preview(), &ReadOptions::default()) {
         Ok(reader) => reader,
