@@ -28,7 +28,7 @@ Where the server is:
   AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, K2V_BUCKET);
   that wins over the default profile.
   K2V_URL is k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET, or k2vs://… for TLS.
-  `k2v-cli profile` keeps profiles, in ~/.config/k2v/config.toml.
+  `k2v-cli profile` keeps profiles, in k2v/config.toml below ~/.config or %APPDATA%.
   `k2v-cli doctor` says what is used, and whether it works.
   TRACEPARENT, if set, is sent with each request for the server's log.";
 

@@ -18,6 +18,7 @@ mod output;
 mod records;
 mod scripting;
 mod session;
+mod shell;
 mod terminal;
 
 use std::ffi::OsString;

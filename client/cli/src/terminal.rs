@@ -1,6 +1,8 @@
 //! Messages, progress bars and prompts. All go to the standard error, so that results stay clean.
 
-use crate::failure::{Failure, Sentence};
+use crate::failure::Failure;
+#[cfg(unix)]
+use crate::failure::Sentence;
 use crate::output::{stderr_width, style, text, wrap};
 use futures_util::TryStreamExt;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
@@ -45,6 +47,7 @@ impl Terminal {
     }
 
     /// Prints the errors that a waiting command outlasts.
+    #[cfg(unix)]
     pub(crate) fn interruptions(self) -> impl Fn(&Error) + Send + Sync + 'static {
         move |error| self.remark(&format!("going on after an error: {}", Sentence(error)))
     }

@@ -33,8 +33,8 @@ pub enum CopyError {
     /// Another process holds the records.
     #[error("another copy between these buckets is running: wait until it ends")]
     Busy,
-    /// The environment names no folder.
-    #[error("HOME is not set: name a folder for the copy's records with --state")]
+    /// There is no default folder.
+    #[error("this user has no home folder: name a folder for the copy's records with --state")]
     NoStateFolder,
 }
 

@@ -128,6 +128,9 @@ impl State {
 
         write_line(&mut new, &None::<Row>)?;
         new.into_inner()?.sync_all()?;
+
+        // Not every file system of Windows replaces a file that is open.
+        drop(old);
         fs::rename(draft, path)?;
         self.sync_folder()
     }

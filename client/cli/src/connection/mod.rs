@@ -187,7 +187,7 @@ pub(crate) fn resolve(
         .or(default.request_timeout);
     let missing = |what, option, variable| {
         Failure::Settings(format!(
-            "{what} is not known: give {option}, set {variable}, or write it into a profile of ~/.config/k2v/config.toml"
+            "{what} is not known: give {option}, set {variable}, or save it with `k2v-cli profile add`"
         ))
     };
     // A session token belongs to the secret beside it, and would spoil any other.
@@ -294,7 +294,7 @@ fn profiles(
     let Some(path) = profile::path(env) else {
         return match name {
             Some(name) => Err(Failure::Settings(format!(
-                "there is no profile {name:?}: neither HOME nor XDG_CONFIG_HOME says where profiles are"
+                "there is no profile {name:?}: this user has no home folder, and XDG_CONFIG_HOME is not set"
             ))),
             None => Ok(Default::default()),
         };
@@ -406,7 +406,7 @@ mod tests;
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectionOptions {
-    /// Use this profile of ~/.config/k2v/config.toml [env: K2V_PROFILE]
+    /// Use this profile; see `k2v-cli profile --help` [env: K2V_PROFILE]
     #[arg(long, global = true, value_name = "NAME", add = profile_names())]
     pub(crate) profile: Option<String>,
     /// The server, such as http://localhost:3902, or a comma-separated list of nodes of one

@@ -13,6 +13,7 @@
 
 use crate::encoding::read_text;
 use crate::failure::Failure;
+use etcetera::BaseStrategy;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -45,11 +46,12 @@ pub(crate) struct Profile {
     pub(crate) request_timeout: Option<u64>,
 }
 
-/// Where the profiles are: `$XDG_CONFIG_HOME/k2v/config.toml`, by default under `~/.config`.
+/// Where the profiles are: `$XDG_CONFIG_HOME/k2v/config.toml`, by default under `~/.config`, or on
+/// Windows under `%APPDATA%`. `None` if the user has no home folder.
 pub(crate) fn path(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
     let config = match env("XDG_CONFIG_HOME").filter(|path| Path::new(path).is_absolute()) {
         Some(config) => PathBuf::from(config),
-        None => Path::new(&env("HOME")?).join(".config"),
+        None => etcetera::choose_base_strategy().ok()?.config_dir(),
     };
     Some(config.join("k2v").join("config.toml"))
 }

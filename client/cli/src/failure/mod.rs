@@ -28,6 +28,7 @@ pub(crate) enum Failure {
     Refused(String),
     /// The user's command failed with this exit code, which becomes that of the program.
     #[error("the command ended with exit code {0}")]
+    #[cfg_attr(not(unix), expect(dead_code, reason = "`lock` and `work` need Unix"))]
     Command(u8),
     /// An I/O error of a file, a pipe or a child process.
     #[error("cannot {doing}: {source}")]

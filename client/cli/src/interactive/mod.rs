@@ -33,6 +33,7 @@ use std::time::{Duration, SystemTime};
 const LIFE_MAX: Duration = Duration::from_secs(30 * 366 * 86_400);
 
 /// The longest delay of a job that a server accepts.
+#[cfg(unix)]
 const DELAY_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
 #[derive(Debug, Args)]
@@ -79,6 +80,7 @@ fn parse_positive(text: &str) -> Result<Duration, &'static str> {
     }
 }
 
+#[cfg(unix)]
 fn parse_delay(text: &str) -> Result<Duration, &'static str> {
     Some(parse_duration(text)?)
         .filter(|delay| *delay <= DELAY_MAX)
@@ -157,6 +159,7 @@ mod tests {
             ["10950d", "1798761600"].map(|text| parse_positive(text).is_ok()),
             [true, false]
         );
+        #[cfg(unix)]
         assert_eq!(
             ["0", "3650d", "3651d"].map(|text| parse_delay(text).is_ok()),
             [true, true, false]

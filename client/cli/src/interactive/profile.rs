@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 
 /// Manage named profiles of servers and keys
 ///
-/// Profiles are stored in ~/.config/k2v/config.toml, which only its owner can read.
+/// Profiles are stored in ~/.config/k2v/config.toml, which only its owner can read. On Windows, the
+/// file is k2v\config.toml in %APPDATA%.
 /// `--profile NAME` selects one for a command. The default profile supplies the settings that
 /// neither options nor the environment give.
 #[derive(Debug, Args)]
@@ -100,7 +101,7 @@ impl Profiles {
     pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
         let path = connection::profile_path(&connection::environment).ok_or_else(|| {
             Failure::Settings(
-                "there is no place for profiles: neither HOME nor XDG_CONFIG_HOME is set".into(),
+                "there is no place for profiles: this user has no home folder, so set XDG_CONFIG_HOME".into(),
             )
         })?;
         match self.command {

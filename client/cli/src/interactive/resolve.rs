@@ -1,20 +1,21 @@
 //! `conflicts` and `resolve`: list concurrent values, and merge them into one.
 
 use super::{ExpiryOptions, conflict};
+use crate::encoding::read_text;
 use crate::failure::Failure;
 use crate::output::{
     Cell, Column, Line, Row, conflict_preview, count, key, list, preview, quoted, short_key,
     sorted, style,
 };
 use crate::session::Session;
-use crate::{connection, terminal};
+use crate::{connection, shell, terminal};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use k2v_client::{BatchInsert, Bucket, Entry, Expiry, Item, Value};
 use serde::Serialize;
 use std::io::{self, Read, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::thread;
 
 /// Merge an item's concurrent values into one
@@ -66,7 +67,7 @@ struct Choice {
     /// Write what this shell command prints. It reads the siblings as JSON lines {"v":BASE64 or
     /// null,"text":TEXT}; K2V_PARTITION_KEY and K2V_SORT_KEY are set. If it fails, nothing is
     /// written
-    #[arg(short, long, value_name = "COMMAND")]
+    #[arg(short, long, value_name = "COMMAND", value_parser = shell::parse_line)]
     merge: Option<String>,
     /// Open the editor, also without a terminal
     #[arg(short, long)]
@@ -77,7 +78,7 @@ struct Choice {
 }
 
 /// The editor if no variable names one.
-const EDITOR_DEFAULT: &str = "vi";
+const EDITOR_DEFAULT: &str = if cfg!(windows) { "notepad" } else { "vi" };
 
 /// How often a merge is repeated because another writer added a value.
 const MERGES_MAX: u32 = 16;
@@ -376,8 +377,7 @@ pub(crate) fn run(
     siblings: &[Value],
 ) -> Result<Vec<u8>, Failure> {
     let input = input_of(siblings)?;
-    let mut child = Command::new("sh")
-        .args(["-c", command])
+    let mut child = shell::command(command)
         .env("K2V_PARTITION_KEY", pk)
         .env("K2V_SORT_KEY", sk)
         .stdin(Stdio::piped())
@@ -463,12 +463,9 @@ fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>,
         .and_then(|()| file.flush());
     written.map_err(Failure::io("write the file to edit"))?;
 
-    // The variables may contain arguments, so a shell runs them.
-    let status = Command::new("sh")
-        .arg("-c")
-        .arg(format!("{editor} \"$@\""))
-        .arg("sh")
-        .arg(file.path())
+    // On Windows, an editor may be unable to save a file that is open here.
+    let path = file.into_temp_path();
+    let status = shell::editor_command(editor, &path)
         .status()
         .map_err(Failure::io(format!("start the editor {editor}")))?;
     if !status.success() {
@@ -477,9 +474,7 @@ fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>,
         )));
     }
 
-    // Reopen by path, because many editors save by renaming a new file.
-    let edited =
-        std::fs::read_to_string(file.path()).map_err(Failure::io("read the edited file"))?;
+    let edited = read_text(&path).map_err(Failure::io("read the edited file"))?;
     buffer
         .value_of(&edited)
         .map_err(|why| Failure::other(format!("nothing was done: {why}")))
@@ -554,6 +549,14 @@ impl Buffer {
 
     /// Extracts the value from the edited file, or returns the reason to refuse it.
     fn value_of(&self, edited: &str) -> Result<Vec<u8>, &'static str> {
+        // Some editors on Windows convert every line end, also those of the comments.
+        let is_converted = edited.matches("\r\n").count() == edited.matches('\n').count();
+        let edited = if is_converted && !self.text.contains('\r') {
+            &edited.replace("\r\n", "\n")
+        } else {
+            edited
+        };
+
         if edited == self.text {
             return Err("the file was not changed");
         }
@@ -660,6 +663,17 @@ mod tests {
                 .to_string()
                 .starts_with("value 2 is not text")
         );
+    }
+
+    #[test]
+    fn line_ends_that_the_editor_has_converted_are_no_change() {
+        let unix = buffer(&["one", "two"]);
+        let converted = unix.text.replace('\n', "\r\n");
+        assert_eq!(unix.value_of(&converted), Err("the file was not changed"));
+        assert_eq!(unix.value_of("one\r\ntwo\r\n").unwrap(), b"one\ntwo");
+
+        let windows = buffer(&["one\r\n", "two\r\n"]);
+        assert_eq!(windows.value_of("one\r\n").unwrap(), b"one\r\n");
     }
 
     #[cfg(unix)]

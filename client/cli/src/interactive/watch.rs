@@ -4,6 +4,7 @@ use crate::failure::{Failure, Sentence};
 use crate::filter::Span;
 use crate::output::{Cell, Column, Format, Line, Out, Row, Table, key, style};
 use crate::session::Session;
+use crate::shell;
 use clap::Args;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
@@ -11,7 +12,7 @@ use k2v_client::{Bucket, Error, Event as Received, Events, ResetReason, SeenMark
 use serde::Serialize;
 use serde_json::json;
 use std::io::{self, Write};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 /// Show what a partition holds, then every change
 ///
@@ -32,7 +33,7 @@ pub(crate) struct Watch {
     /// Run this shell command for each item in turn instead of printing it. It reads the JSON line;
     /// K2V_EVENT, K2V_PARTITION_KEY and K2V_SORT_KEY are set. A failure is reported, and the watch
     /// continues
-    #[arg(short = 'x', long, value_name = "COMMAND")]
+    #[arg(short = 'x', long, value_name = "COMMAND", value_parser = shell::parse_line)]
     exec: Option<String>,
     /// Resume an earlier watch from the marker that it printed: no snapshot, only the changes since
     /// then
@@ -206,11 +207,8 @@ pub(super) fn run(command: &str, event: &Event) -> Result<(), Failure> {
         serde_json::to_vec(event).map_err(|error| Failure::io("write JSON")(error.into()))?;
     input.push(b'\n');
 
-    let mut shell = Command::new("sh");
-    shell
-        .args(["-c", command])
-        .stdin(Stdio::piped())
-        .env("K2V_EVENT", event.event);
+    let mut shell = shell::command(command);
+    shell.stdin(Stdio::piped()).env("K2V_EVENT", event.event);
     for (name, value) in [
         ("K2V_PARTITION_KEY", &event.line.pk),
         ("K2V_SORT_KEY", &event.line.sk),

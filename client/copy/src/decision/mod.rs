@@ -6,6 +6,7 @@ mod tests;
 
 use crate::limits::TOMBSTONE_LIFE_S;
 use bytes::Bytes;
+use etcetera::BaseStrategy;
 use k2v_client::{BatchInsert, CausalityToken, Expiry, Item, Seconds, Value};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -391,22 +392,18 @@ pub struct Options {
     #[arg(long)]
     pub skip_errors: bool,
     /// The folder for the records of what was copied [default: k2v-copy in $XDG_STATE_HOME or
-    /// ~/.local/state]
+    /// ~/.local/state, or on Windows in %LOCALAPPDATA%]
     #[arg(long, value_name = "FOLDER")]
     pub state: Option<PathBuf>,
 }
 
 impl Options {
     pub(crate) fn state_folder(&self) -> Option<PathBuf> {
-        let variable = |name| {
-            std::env::var_os(name)
-                .map(PathBuf::from)
-                .filter(|path| path.is_absolute())
-        };
-        let default =
-            variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
-        self.state
-            .clone()
-            .or_else(|| Some(default?.join("k2v-copy")))
+        self.state.clone().or_else(|| {
+            let folders = etcetera::choose_base_strategy().ok()?;
+            // Windows has no folder for state. The other one is the folder that does not roam.
+            let base = folders.state_dir().unwrap_or_else(|| folders.cache_dir());
+            Some(base.join("k2v-copy"))
+        })
     }
 }

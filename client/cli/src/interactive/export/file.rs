@@ -8,7 +8,7 @@
 //! ```
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -84,9 +84,10 @@ impl ExportFile {
 
         // An interrupted export may have left half a line, which is cut off.
         let open = || -> io::Result<_> {
-            let file = target::open_partial(&partial, &path)?;
+            let mut file = target::open_partial(&partial, &path)?;
             let kept = complete_lines(&mut BufReader::new(&file))?;
             file.set_len(kept.bytes)?;
+            file.seek(SeekFrom::Start(kept.bytes))?;
             Ok((BufWriter::new(file), kept))
         };
         let (lines, kept) = open().map_err(doing(&partial))?;

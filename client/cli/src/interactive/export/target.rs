@@ -31,7 +31,8 @@ pub(super) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
 #[cfg_attr(not(unix), expect(unused_variables, reason = "only Unix has modes"))]
 pub(super) fn open_partial(path: &Path, target: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
-    options.create(true).read(true).append(true);
+    // Not for appending, because Windows does not let such a file be cut.
+    options.create(true).truncate(false).read(true).write(true);
 
     #[cfg(unix)]
     if target.exists() {
