@@ -963,6 +963,7 @@ class WaitingBehaviours(Behaviours):
             stolen[0].ack()
         self.fail("the lease is not renewed")
 
+    @unittest.skipIf(sys.platform == "win32", "no program can handle its termination")
     def test_sigterm_lets_the_running_job_finish(self) -> None:
         self.items.transact([Op.enqueue("first"), Op.enqueue("second")])
         command = [sys.executable, "-c", WORKER, self.key, str(self.is_asyncio)]
@@ -972,6 +973,7 @@ class WaitingBehaviours(Behaviours):
             self.assertEqual((worker.communicate(b"\n")[0], worker.returncode), (b"", -signal.SIGTERM))
         self.assertEqual((self.make(k2v.Queue).take()[0].text(), len(list(self.items.keys()))), ("second", 1))
 
+    @unittest.skipIf(sys.platform == "win32", "no program can handle its termination")
     def test_stopped_worker_costs_no_attempt(self) -> None:
         def stopped(script: str, is_due: Callable[[str], object]) -> bytes:
             """What a worker prints that is stopped once `is_due` holds for the port of its endpoint."""
@@ -996,6 +998,7 @@ class WaitingBehaviours(Behaviours):
         queue.put("later", delay=0.2)
         self.assertEqual([job.attempts for job in queue.take(wait=60)], [1])
 
+    @unittest.skipIf(sys.platform == "win32", "no program can handle its termination")
     def test_sigterm_ends_the_loop_of_an_idle_worker_that_survives_it(self) -> None:
         program = f"{SURVIVED_SIGTERM}{WORKER}print('ended')"
         command = [sys.executable, "-c", program, self.key, str(self.is_asyncio)]
@@ -1034,9 +1037,10 @@ class WaitingBehaviours(Behaviours):
             ([tls], "not trusted"),
             ([tls, tls], "not trusted"),
             ([ENDPOINTS[1].replace("http", "https")], "use http://"),
-            ([control("/endpoint/alert")], "use https://"),
-            ([control("/endpoint/bad-request")], "use https://"),
         ]
+        # These reset the connection after their answer. Windows then discards what has not been read yet.
+        if sys.platform != "win32":
+            mistakes += [([control(f"/endpoint/{name}")], "use https://") for name in ("alert", "bad-request")]
         for endpoints, advice in mistakes:
             items = self.open(endpoints, tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))[self.key]
             with mock.patch("random.random", lambda: 0):
@@ -1085,6 +1089,7 @@ class WaitingBehaviours(Behaviours):
 
 
 class Phase1Blocking(WaitingBehaviours):
+    @unittest.skipIf(sys.platform == "win32", "there is no fork")
     def test_forked_processes_have_their_own_connections(self) -> None:
         self.kv.write(Write(self.key, str(n), n) for n in range(RACERS))
         other = AsyncBucket(os.environ["K2V_BUCKET"], ENDPOINTS, KEY)

@@ -4,7 +4,6 @@ import asyncio
 import contextvars
 import json
 import multiprocessing
-import socket
 import sys
 import time
 import unittest
@@ -225,7 +224,7 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(len((await self.request()).entries), 2)
         self.assertEqual(await self.outcomes(calls), [k2v.OutcomeUnknown] * 2)
 
-        with mock.patch.object(socket.socket, "connect", side_effect=ConnectionRefusedError):
+        with mock.patch.object(asyncio.get_running_loop(), "sock_connect", side_effect=ConnectionRefusedError):
             calls = self.additions(2, with_deadline(self.kv, 600))
             self.assertEqual(await self.outcomes(calls), [k2v.Unavailable] * 2)
 
@@ -278,6 +277,7 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
             await self.serve(1)
             self.assertEqual(await self.outcomes(calls), [0, 1])
 
+    @unittest.skipIf(sys.platform == "win32", "there is no fork")
     async def test_another_loop_and_a_forked_child_have_their_own_pipelines(self) -> None:
         async def add() -> None:
             self.assertEqual(await asyncio.gather(self.items.incr("n", 7), self.items.incr("n", 8)), [7, 8])
@@ -314,4 +314,5 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
         )
         request = await self.request()
         request.writer.write(HEAD + chunk(request.line(0) + request.line(1)))
-        self.assertEqual(await asyncio.wait_for(script.communicate(), PATIENCE), (b"[1, 2]\n", b""))
+        output, errors = await asyncio.wait_for(script.communicate(), PATIENCE)
+        self.assertEqual((output.splitlines(), errors), ([b"[1, 2]"], b""))

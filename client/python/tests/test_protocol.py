@@ -205,7 +205,8 @@ class Protocol(unittest.TestCase):
         listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
         endpoint = f"http://127.0.0.1:{listener.getsockname()[1]}"
         pool = self.enterContext(ThreadPoolExecutor(1))
-        self.addCleanup(listener.shutdown, socket.SHUT_RDWR)
+        # If the test fails, the pool must not wait for a connection forever.
+        listener.settimeout(120)
 
         def answer() -> socket.socket:
             connection, _ = listener.accept()
@@ -379,7 +380,7 @@ class Protocol(unittest.TestCase):
         def handler(*_: object) -> None:
             raise kind("from the handler")
 
-        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, handler))
+        self.addCleanup(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, handler))
 
     def test_an_interruption_of_the_parser_reaches_the_caller_and_drops_the_connection(self) -> None:
         address = self.serve(lambda _: [b'HTTP/1.1 200 OK\r\ncontent-length: 12\r\n\r\n{"items":[]}'])
@@ -387,7 +388,7 @@ class Protocol(unittest.TestCase):
         for name, kind in itertools.product(callbacks, (KeyboardInterrupt, SystemExit, TimeoutError, ValueError)):
             with self.subTest(name=name, kind=kind), k2v.Bucket("b", f"http://{address}", KEY) as kv:
                 self.raise_on_signal(kind)
-                with mock.patch.object(Response, name, lambda *_: signal.raise_signal(signal.SIGUSR1)):
+                with mock.patch.object(Response, name, lambda *_: signal.raise_signal(signal.SIGTERM)):
                     self.assertRaisesRegex(kind, "from the handler", kv["p"].take)
                 pool = kv._caller._current.pool
                 self.assertEqual((pool._idle, pool._busy), ([], set()))
@@ -400,7 +401,7 @@ class Protocol(unittest.TestCase):
         items = self.answered_by(lambda _: [head])
 
         def interrupt(*_: object) -> None:
-            signal.raise_signal(signal.SIGUSR1)
+            signal.raise_signal(signal.SIGTERM)
 
         def interrupt_the_body(tcp: socket.socket, size: int) -> bytes:
             if not (data := receive(tcp, size)):

@@ -1,0 +1,59 @@
+# The clients on Windows, as far as Linux can check them. The node does not run there.
+
+# That k2v-cli compiles for Windows without warnings, and the tests of the Python client with Windows' Python under Wine.
+windows() {
+    check_for_windows
+    python_under_wine
+}
+
+# Part of `windows`. Nothing is linked, because that needs Microsoft's libraries.
+check_for_windows() {
+    local target=x86_64-pc-windows-msvc
+    provide_cross_toolchain "the check of k2v-cli for Windows" || return 0
+    # The C code of ring needs Microsoft's headers, so its build script is replaced.
+    with_cross_toolchain cargo check --locked --keep-going --package k2v-cli --target "$target" \
+        --config "target.$target.ring_core_0_17_14_.rustc-cfg=[]" 2>&1 | tee "$scratch/output"
+    ! grep -q '^warning: .* generated [0-9]* warning' "$scratch/output" || fail "the build for Windows has the warnings above"
+}
+
+# Part of `windows`. Like Windows, Wine deletes no file that is open, and has neither fork nor signals between processes.
+python_under_wine() (
+    local home=$scratch/python python=$scratch/windows-python
+    if [ "$(uname -m)" != x86_64 ] || ! command -v micromamba >/dev/null || ! provide wine python3-venv; then
+        skip "the Python client on Windows" "this needs x86-64, micromamba and Wine"
+        return
+    fi
+    program
+
+    CONDA_OVERRIDE_WIN=10 locked conda micromamba create --quiet --yes --prefix "$home" --platform win-64 --no-pyc \
+        --channel conda-forge python=3.11
+    python3 -m venv "$scratch/pip"
+    "$scratch/pip/bin/pip" install --quiet --no-compile --platform win_amd64 --python-version 3.11 --only-binary :all: \
+        --target "$home/Lib/site-packages" "$(grep '^httptools' tests/clients/python_js/requirements.txt)"
+
+    # Under Wine, Python does not start if its output is a file. So it gets a pipe. This `openssl` comes without a configuration.
+    cat >"$python" <<END
+#!/usr/bin/env bash
+set -o pipefail
+export WINEPATH='Z:$home/Library/bin' PYTHONPATH='Z:$root/client/python/src' OPENSSL_CONF=nul
+wine '$home/python.exe' -B "\$@" 2>&1 | cat
+END
+    chmod +x "$python"
+
+    start_wine
+    python3 -B tests/clients/python_js/cluster.py "$programs/troupe" \
+        "$python -m unittest discover client/python/tests" "$python client/python/tests/scripted.py "{blocking,asyncio}
+)
+
+# Starts a Windows 10 in $scratch. Its processes end with the calling shell.
+start_wine() {
+    export WINEPREFIX=$scratch/wine WINEDEBUG=-all TMPDIR=$scratch
+    # Wine would otherwise offer to download .NET and a browser, and add entries to the user's menus.
+    export WINEDLLOVERRIDES='mscoree,mshtml,winemenubuilder.exe='
+    mkdir "$WINEPREFIX"
+
+    # A plain signal would leave Wine's services running. If the part is killed, the server ends after ten idle minutes.
+    wineserver --persistent=600
+    trap 'wineserver --kill' EXIT
+    wine reg add 'HKCU\Software\Wine' /v Version /d win10 /f
+}
