@@ -193,6 +193,8 @@ impl ContinuousBackup {
         let mut pause = STANDBY_PAUSE;
         loop {
             let newest = history::check(Cluster(service), repository).await?;
+            // A node that has missed a change of the key should say so before it is needed.
+            repository.confirm_claim().await?;
             if let Some(time) = newest.and_then(|newest| self.by_own_clock(newest.complete_until)) {
                 status.lock().newest = Some(time);
             }

@@ -89,8 +89,8 @@ pub struct CreatedBackup {
 /// Takes one backup.
 ///
 /// # Errors
-/// [`BackupError`]. The repository then keeps its key, and the next backup reuses what was
-/// uploaded.
+/// [`BackupError`]. The next backup reuses what was uploaded. The repository keeps its key, unless
+/// a backup with the new one was completed.
 pub fn create<'a>(
     cluster: Cluster<'a>,
     repository: &'a Repository,
@@ -107,25 +107,44 @@ pub fn create<'a>(
         selected(&catalog, options)?;
         let marker = history::claim(cluster, id, repository, None, options.rights()).await?;
 
-        let leases = Leases::new(repository);
-        let run = BackupRun {
-            cluster,
-            id,
-            leases: &leases,
-            options,
-            meter,
-            interval: Duration::ZERO,
-            shipper: None,
+        let back_up = async |leases: &Leases<'_>| {
+            let run = BackupRun {
+                cluster,
+                id,
+                leases,
+                options,
+                meter,
+                interval: Duration::ZERO,
+                shipper: None,
+            };
+            leases
+                .keep_during(run.capture(&mut ControlFlow::Break))
+                .await
         };
-        let backup = leases
-            .keep_during(run.capture(&mut ControlFlow::Break))
-            .await?;
+        let leases = Leases::new(repository);
+        let backup = back_up(&leases).await?;
+        if marker != Marker::OfOldKey {
+            return Ok(backup);
+        }
 
-        if marker == Marker::OfOldKey {
-            repository.mark().await?;
+        // Until the mark, a run with the old key could begin a newer backup than this one, and the
+        // new key would not open that. One that begins after the mark follows all of those.
+        repository.mark().await?;
+        if may_be_overtaken(&leases).await? {
+            return back_up(&Leases::new(repository)).await;
         }
         Ok(backup)
     })
+}
+
+/// Whether another run has made a newer backup than the run of `leases`, or may be about to.
+async fn may_be_overtaken(leases: &Leases<'_>) -> Result<bool, BackupError> {
+    // In this order, because a run releases its leases after it has written its manifest.
+    let others = leases.in_force().await?;
+    let newest = leases.repository.newest(PointInTime::END).await?;
+
+    let is_another_running = others.iter().any(|lease| lease.purpose != Purpose::Prune);
+    Ok(is_another_running || newest.is_some_and(|newest| newest.run != leases.run))
 }
 
 /// The settings of a run. Its repository was claimed for the cluster `id`.
@@ -693,6 +712,7 @@ impl RunState<'_> {
             }
         }
 
+        leases.repository.confirm_claim().await?;
         leases.check()?;
         let name = Name::Manifest(manifest);
         leases.repository.put(name, &*body).await?;

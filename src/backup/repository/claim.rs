@@ -5,6 +5,9 @@
 //!
 //! The object `repository` shows the cluster and the key. So does every manifest, so the loss of
 //! that one object gives the repository to nobody else.
+//!
+//! The key can change while a run goes on. So a run reads `repository` again before each upload of
+//! items, keys or a manifest.
 
 use super::names::Name;
 use super::object::{KeyUsed, ObjectOrigin};
@@ -69,17 +72,40 @@ impl Repository {
         }
 
         let is_encrypted = self.recipient.is_some();
-        Ok(match key {
+        let marker = match key {
             _ if !is_marked => Marker::Lacking,
             KeyUsed::None if is_encrypted => Marker::Lacking,
             KeyUsed::Other if is_encrypted => Marker::OfOldKey,
             _ => Marker::Current,
-        })
+        };
+        self.is_changing_key.set(marker == Marker::OfOldKey);
+        Ok(marker)
+    }
+
+    /// Checks that the object `repository` still shows the cluster and the key of the claim. If it
+    /// does, then all that the caller has read so far is from before any change of the key.
+    pub(crate) async fn confirm_claim(&self) -> Result<(), BackupError> {
+        let origin = self.origin(Name::Repository).await?;
+        let location = self.location.to_string();
+        if Some(origin.cluster) != self.cluster.get() {
+            return Err(BackupError::OtherCluster(location));
+        }
+
+        match (origin.key, self.recipient.is_some()) {
+            (KeyUsed::None, false) | (KeyUsed::Own, _) => Ok(()),
+            (KeyUsed::Other, true) if self.is_changing_key.get() => Ok(()),
+            (KeyUsed::Other, true) => Err(BackupError::OtherKey(location)),
+            (KeyUsed::Other, false) => Err(BackupError::WouldBePlain),
+            // It is an older copy, which would admit plain backups. The next claim writes it again.
+            (KeyUsed::None, true) => Err(BackupError::NotAuthentic(Name::Repository.to_string())),
+        }
     }
 
     /// Writes the object `repository`, with the cluster and the key of the claim.
     pub(crate) async fn mark(&self) -> Result<(), BackupError> {
-        self.put(Name::Repository, &()).await
+        self.put(Name::Repository, &()).await?;
+        self.is_changing_key.set(false);
+        Ok(())
     }
 
     /// A forgotten option must not put plain items into a repository that was `claimed` with a key,

@@ -35,6 +35,8 @@ pub struct Repository {
     /// The cluster that every object must name: that of `repository`, or else of the first object
     /// that was read.
     pub(crate) cluster: Cell<Option<ClusterId>>,
+    /// Whether it was claimed with a new key, which `repository` does not show yet.
+    is_changing_key: Cell<bool>,
     pub(crate) uploaded_bytes: Cell<u64>,
 }
 
@@ -148,6 +150,7 @@ impl Repository {
             keys,
             recipient,
             cluster: Cell::new(None),
+            is_changing_key: Cell::new(false),
             uploaded_bytes: Cell::new(0),
         }
     }
@@ -162,12 +165,14 @@ impl Repository {
         self.upload(name, encode(content), None).await
     }
 
-    /// Like [`Repository::put`], but encrypted if there is a recipient.
+    /// Like [`Repository::put`], but encrypted if there is a recipient. It fails if the repository
+    /// has got another key since the claim: the old one may be in the wrong hands.
     pub(crate) async fn put_private(
         &self,
         name: Name,
         content: &impl Serialize,
     ) -> Result<(), BackupError> {
+        self.confirm_claim().await?;
         self.upload(name, encode(content), self.recipient.as_ref())
             .await
     }

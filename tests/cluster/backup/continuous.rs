@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use troupe_harness::{Cluster, faketime, program, wait_for_text, wait_until};
 
-fn the_shipper(cluster: &Cluster) -> usize {
+pub(super) fn the_shipper(cluster: &Cluster) -> usize {
     wait_until("one node ships", || {
         let shipping = (0..3)
             .filter(|at| cluster.is_running(*at) && cluster.gauge(*at, "backup_shipping") == 1);

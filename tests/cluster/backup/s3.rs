@@ -1,11 +1,12 @@
 //! Backups to a real S3 server.
 
-use super::repository::{Repository, fill, items};
+use super::continuous::the_shipper;
+use super::repository::{AUTH_KEY, IDENTITY, RECIPIENT, Repository, fill, items};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
-use troupe_harness::{Cluster, Credentials, Garage, Home, KEY};
+use troupe_harness::{Cluster, Credentials, Garage, Home, KEY, wait_for_text};
 
 fn s3_server() -> (Garage, Repository) {
     let server = Garage::start();
@@ -121,6 +122,36 @@ fn a_node_ships_over_a_slow_link_beside_a_prune_and_serves_and_stops_while_the_s
     server.process.signal("STOP");
     fill(&client, "p", 1, 2, 1);
     cluster.stop(0);
+}
+
+#[test]
+#[ignore = "needs garage"]
+fn nodes_that_were_not_given_the_new_key_ship_nothing_more_and_raise_an_alarm() {
+    let (_server, repository) = s3_server();
+    let cluster = Cluster::start_under(3, "", &repository.settings());
+    let shipper = the_shipper(&cluster);
+    let cli = &cluster.members[shipper].cli;
+    let client = cluster.client(shipper);
+    fill(&client, "before", 2, 2, 8);
+    let stored = items(&client);
+
+    let auth_key = repository.home.write("auth", AUTH_KEY);
+    let key = format!("--recipient {RECIPIENT} --auth-key {}", auth_key.display());
+    repository.run(cli, &format!("create {key}"));
+
+    // The nodes that stand by notice it without a write.
+    let series = r#"troupe_findings{finding="backup_failed",severity="warning"} 1"#;
+    for at in (0..3).filter(|at| *at != shipper) {
+        wait_for_text(series, || cluster.admin(at).metrics());
+    }
+    fill(&client, "after", 2, 2, 8);
+    wait_for_text(series, || cluster.admin(shipper).metrics());
+    let alarms = || cluster.try_command(shipper, &["alarms"]).text();
+    wait_for_text("this one would not be", alarms);
+
+    let identity = repository.home.write("identity", IDENTITY);
+    let with_key = format!("--identity {}", identity.display());
+    assert_eq!(repository.restored(&cluster, shipper, &with_key), stored);
 }
 
 /// A proxy that answers the deletion of several objects as Google's store does.
