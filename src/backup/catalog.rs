@@ -6,6 +6,7 @@ use crate::record::encode;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_causality::MarkerKeys;
 use troupe_control::{
@@ -116,6 +117,27 @@ impl Catalog {
         });
     }
 
+    /// Lowers the limits of the keys to those of a `later` catalog. Returns the keys that it has
+    /// changed.
+    pub(crate) fn throttle_keys(&mut self, later: &Catalog) -> Vec<String> {
+        let later: BTreeMap<&str, Limits> = later
+            .keys
+            .iter()
+            .map(|key| (key.id.as_str(), key.limits))
+            .collect();
+
+        let mut throttled = Vec::new();
+        for key in &mut self.keys {
+            let later = later.get(key.id.as_str()).copied().unwrap_or_default();
+            let limits = lower_limits(key.limits, later);
+            if limits != key.limits {
+                key.limits = limits;
+                throttled.push(key.id.clone());
+            }
+        }
+        throttled
+    }
+
     /// Keeps these buckets, and the keys that have a permission on them or a name for them.
     pub(crate) fn narrow_to(&mut self, ids: &[BucketId]) {
         self.buckets.retain(|bucket| ids.contains(&bucket.id));
@@ -168,6 +190,18 @@ impl GrantEntry {
     }
 }
 
+/// The lower one of each limit, where `None` is no limit.
+fn lower_limits(first: Limits, second: Limits) -> Limits {
+    let lower = |limit: fn(Limits) -> Option<NonZeroU64>| {
+        [first, second].into_iter().filter_map(limit).min()
+    };
+    Limits {
+        requests_per_second: lower(|limits| limits.requests_per_second),
+        bytes_per_second: lower(|limits| limits.bytes_per_second),
+        stored_bytes: lower(|limits| limits.stored_bytes),
+    }
+}
+
 /// Narrows `prefix` to what `other` also covers. Returns whether anything is left.
 fn narrow(prefix: &mut Option<PartitionKey>, other: Option<&PartitionKey>) -> bool {
     let Some(other) = other else { return true };
@@ -211,6 +245,16 @@ impl BucketEntry {
             .first()
             .cloned()
             .unwrap_or_else(|| self.id.to_string())
+    }
+
+    pub(crate) fn is_nameless(&self) -> bool {
+        self.aliases.is_empty() && self.local_aliases.is_empty()
+    }
+
+    /// Whether an interrupted restore may have left it. Only an imported bucket can lose its last
+    /// name, so another one without any has never had one.
+    pub(crate) fn may_be_unfinished(&self) -> bool {
+        self.is_nameless() && !self.is_imported
     }
 
     /// The ids under which restores make it anew, in turn: a cluster never uses an id twice.

@@ -82,9 +82,10 @@ pub(super) async fn choose(
             Some((name, Some(id))) => {
                 catalog.narrow_to(&[id]);
                 // The name that the operator gave decides which bucket of the cluster is meant.
+                // So one that has lost its global names must not go by those of the backup.
                 if let Some(same) = present
                     .named(name)
-                    .filter(|same| same.id == id && !same.aliases.is_empty())
+                    .filter(|same| same.id == id && !same.may_be_unfinished())
                 {
                     catalog.buckets[0].aliases.clone_from(&same.aliases);
                 }

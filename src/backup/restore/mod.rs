@@ -440,7 +440,7 @@ impl<'a> Restore<'a> {
         chosen: Manifest,
     ) -> Result<(), BackupError> {
         let keys = catalog.keys.clone();
-        self.restrict_to_later_backups(catalog, chosen).await?;
+        let newest = self.restrict_to_later_backups(catalog, chosen).await?;
 
         let mut revoked: BTreeSet<&str> = keys
             .iter()
@@ -478,18 +478,26 @@ impl<'a> Restore<'a> {
         self.report.warnings.extend(revoked.into_iter().map(|key| {
             format!("The key {key} has lost access since the backup, and does not regain it without --revive-access.")
         }));
+
+        // In the cluster that was backed up, a restore changes no key.
+        if let Some(newest) = newest.filter(|_| !self.is_same_cluster) {
+            let throttled = catalog.throttle_keys(&newest);
+            self.report.warnings.extend(throttled.into_iter().map(|key| {
+                format!("The key {key} got lower limits after the backup, and returns with those. `troupe key set` changes them.")
+            }));
+        }
         Ok(())
     }
 
     /// Reads the backups after `chosen`, the newest first, until it has seen the last state of all
-    /// keys and of each bucket's grants.
+    /// keys and of each bucket's grants. Returns the catalog of the newest one that it could read.
     async fn restrict_to_later_backups(
         &mut self,
         catalog: &mut Catalog,
         chosen: Manifest,
-    ) -> Result<(), BackupError> {
+    ) -> Result<Option<Catalog>, BackupError> {
         let repository = self.repository;
-        let mut has_seen_keys = false;
+        let mut newest = None;
         let mut pending: Vec<&mut BucketEntry> = self
             .parts
             .iter_mut()
@@ -499,7 +507,7 @@ impl<'a> Restore<'a> {
         let mut unread = None;
 
         let mut manifests = repository.written_manifests(PointInTime::END);
-        while !(has_seen_keys && pending.is_empty())
+        while !(newest.is_some() && pending.is_empty())
             && let Some(manifest) = manifests
                 .try_next()
                 .await?
@@ -526,10 +534,6 @@ impl<'a> Restore<'a> {
             };
             seen.insert((manifest.run, manifest.contents));
 
-            if !has_seen_keys {
-                has_seen_keys = true;
-                catalog.restrict_keys(&later);
-            }
             pending.retain_mut(|bucket| {
                 let same = later
                     .bucket(bucket.id)
@@ -539,12 +543,16 @@ impl<'a> Restore<'a> {
                 }
                 same.is_none()
             });
+            if newest.is_none() {
+                catalog.restrict_keys(&later);
+                newest = Some(later);
+            }
         }
 
         self.report.warnings.extend(unread.map(|time| {
             format!("The backup of {time} cannot be read: what it revokes may return.")
         }));
-        Ok(())
+        Ok(newest)
     }
 
     /// A restore lifts no restriction of a key that exists.

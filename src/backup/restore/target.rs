@@ -51,11 +51,8 @@ impl Target {
             return Err(BackupError::NameTaken(name.to_owned()));
         }
 
-        // Only an imported bucket can lose its last name, so another one without any has never had
-        // one.
-        let is_unfinished = |bucket: &BucketEntry| {
-            !bucket.is_imported && is_nameless(bucket) && !is_nameless(&target.settings)
-        };
+        let is_unfinished =
+            |bucket: &BucketEntry| bucket.may_be_unfinished() && !target.settings.is_nameless();
         let found = named
             .or(original)
             .or_else(|| target.created_earlier(present));
@@ -126,8 +123,4 @@ impl Target {
             .into_iter()
             .chain(self.settings.successors())
     }
-}
-
-fn is_nameless(bucket: &BucketEntry) -> bool {
-    bucket.aliases.is_empty() && bucket.local_aliases.is_empty()
 }

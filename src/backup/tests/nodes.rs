@@ -13,7 +13,7 @@ use crate::{
 use futures_util::future::join_all;
 use std::time::Duration;
 use troupe_base::clock::wall_now;
-use troupe_base::ids::{PartitionKey, SortKey};
+use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 use troupe_base::job::Progress;
 use troupe_causality::{Context, MarkerKeys, Value};
 use troupe_control::{Command, ControlError, Limits, Permissions, Quotas};
@@ -472,6 +472,56 @@ fn a_denial_on_a_restored_bucket_outlasts_its_renaming_and_another_restore() {
         let control = node.control.snapshot();
         let held = control.key_by_id(key).unwrap().permissions(again);
         assert!(!held.read && held.write);
+    });
+}
+
+/// Its former name once led the restore into the other bucket, whose items `exact` then deleted.
+#[test]
+fn a_restore_by_id_finds_a_bucket_whose_only_global_name_has_gone_to_another() {
+    with_nodes(1, 1, async |cluster| {
+        let node = &cluster.nodes[0];
+        let service = service(node);
+        let change = async |command| node.control.change(command).await.unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let location = RepositoryLocation::Folder(folder.path().to_owned());
+        let repository = Repository::open_or_create(&location, None).unwrap();
+        let meter = Meter::default();
+
+        create_mail(node).await;
+        let create_key = BackupRequest(Request::CreateKey(access_key()));
+        service.call(&create_key).await.unwrap();
+        let options = BackupOptions::default();
+        let backup = crate::create(Cluster(&service), &repository, &options, &meter);
+        backup.await.unwrap();
+
+        let id = BUCKET;
+        let key = access_key().id.parse().unwrap();
+        let alias = || "mail".parse().unwrap();
+        change(Command::AddLocalAlias {
+            id,
+            key,
+            alias: alias(),
+        })
+        .await;
+        change(Command::RemoveGlobalAlias { id, alias: alias() }).await;
+        change(Command::CreateBucket {
+            id: BucketId([2; 32]),
+            global_alias: Some(alias()),
+            local_alias: None,
+        })
+        .await;
+
+        let options = RestoreOptions {
+            bucket: Some(id.to_string()),
+            partitions: PartitionFilter::All,
+            into: None,
+            at: None,
+            mode: RestoreMode::Exact,
+            revives_access: false,
+        };
+        let plan = Restore::plan(Cluster(&service), &repository, &options, &meter);
+        let plan = plan.await.unwrap();
+        assert_eq!(plan.report().buckets[0].name, id.to_string());
     });
 }
 
