@@ -142,7 +142,7 @@ pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 
 /// Ids that a restore tries for a new bucket. Each earlier restore under the same name has used
 /// one.
-pub(crate) const BUCKET_IDS_MAX: u32 = 10_000;
+pub(crate) const BUCKET_IDS_MAX: u32 = if cfg!(test) { 100 } else { 10_000 };
 
 /// Items of each bucket that the plan of a restore names. It counts the others.
 pub const LISTED_ITEMS_MAX: usize = 1000;

@@ -221,7 +221,16 @@ pub(super) fn slow(
     keys: Option<PrivateKeys>,
     recipient: Option<Recipient>,
 ) -> Repository {
-    let delay = Duration::from_millis(15);
+    delayed(store, Duration::from_millis(15), keys, recipient)
+}
+
+/// Each request to the store takes `delay`.
+pub(super) fn delayed(
+    store: &Arc<InMemory>,
+    delay: Duration,
+    keys: Option<PrivateKeys>,
+    recipient: Option<Recipient>,
+) -> Repository {
     let delays = ThrottleConfig {
         wait_delete_per_call: delay,
         wait_get_per_call: delay,

@@ -1,23 +1,30 @@
 //! Random steps on real engines, against the plain model of [`state`]: writes, changes of keys and
-//! permissions, single and continuous backups, changes of the backup key, copies of the cluster,
-//! prunes, and restores with every option.
+//! permissions, single backups, changes of the backup key, copies of the cluster, prunes, and
+//! restores with every option. A continuous backup goes on through most of them. Each seed has its
+//! own [`circumstances`].
 //!
-//! * Each point that is listed restores to what the cluster had.
+//! * Each point that is listed restores to what the cluster had, with all siblings.
 //! * After a restore, the whole cluster equals the model. So nothing outside the selection has
 //!   changed, and no right has got wider.
-//! * A command is refused exactly when the model says so, and has then changed nothing.
+//! * A command is refused exactly when the model says so, with the error that it names, and has
+//!   then changed nothing.
+//! * After a change of the key, the newest backup has the new one, and the old one opens no later
+//!   write.
 //!
+//! `TROUPE_TEST_SEED` sets the first seed, and `TROUPE_TEST_BACKUP_SEEDS` their number.
+//! Backup keys and the ids of runs are really random, so a replay may need several tries.
 //! [`super::races`] has the commands that run at once, under faults.
 
+mod circumstances;
+mod place;
+mod shipper;
 mod site;
 mod state;
 
-use super::world::{private_keys, slow};
-use crate::capture::BackupRun;
+use super::world::private_keys;
 use crate::catalog::Catalog;
 use crate::cluster::request::Request;
 use crate::history;
-use crate::repository::lease::{Leases, Purpose};
 use crate::repository::names::{Manifest, Name, RunId};
 use crate::{
     BackupError, BackupOptions, BackupRequest, BackupTime, Cluster, ClusterAccess, Meter,
@@ -25,76 +32,112 @@ use crate::{
     RestoreReport, RestoreTime, Retention,
 };
 use age::secrecy::ExposeSecret;
+use circumstances::Circumstances;
 use futures_util::TryStreamExt;
 use futures_util::future::LocalBoxFuture;
-use object_store::ObjectStore;
-use object_store::memory::InMemory;
-use site::{HOUR_MS, NAMES, PARTITIONS, Site};
+use place::Place;
+use shipper::Shipper;
+use site::{HOUR_MS, NAMES, Pause, Site};
 use state::{Outcome, Point, Restoration, choose};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::rc::Rc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::{WallMs, simulate_clocks};
-use troupe_base::ids::PartitionKey;
+use troupe_base::ids::{BucketId, PartitionKey};
+use troupe_base::{knob, process};
 use troupe_test_engines::with_paused_time;
 use troupe_test_kit::effort::tried;
 
-const STEPS: usize = 70;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+const MODES: [RestoreMode; 3] = [
+    RestoreMode::Missing,
+    RestoreMode::Replace,
+    RestoreMode::Exact,
+];
 
 /// Seeds that run at the same time.
-const THREADS: usize = 6;
+const THREADS: usize = 7;
 
 /// The test fails unless each of these has happened.
-const EFFECTS: [&str; 23] = [
+const EFFECTS: [&str; 19] = [
     "a single backup",
     "a continuous backup",
     "a backup of some buckets",
     "the key changes",
-    "a copy of this cluster writes",
-    "holds the backups of another cluster",
-    "encrypted to another key",
+    "a new key stops the continuous backup",
     "a prune deletes",
-    "a day is thinned",
+    "a prune beside the continuous backup",
+    "a restore beside the continuous backup",
     "an item is added",
     "an item is changed",
     "an item is deleted",
     "an item is kept",
+    "an item differs only in some siblings",
     "a restore of everything",
     "a bucket returns",
     "a restore is interrupted",
-    "access is revived",
     "a right stays revoked",
-    "a right stays denied",
     "a key is created",
-    "a key stays deleted",
-    "a key gets an earlier expiry",
     "a history is adopted",
 ];
 
+/// A whole run must also have these, which a few seeds may lack.
+const RARE_EFFECTS: [&str; 13] = [
+    "a copy of this cluster writes",
+    "holds the backups of another cluster",
+    "encrypted to another key",
+    "this one would not be",
+    "a first key stops the continuous backup",
+    "a continuous backup passes midnight",
+    "a day is thinned",
+    "access is revived",
+    "a right stays denied",
+    "a key stays deleted",
+    "a key stays throttled",
+    "a key gets an earlier expiry",
+    "a restore is refused",
+];
+
 struct Story {
+    circumstances: Rc<Circumstances>,
     /// The cluster that is backed up, and another one.
-    sites: [Site; 2],
-    store: Arc<InMemory>,
+    sites: [Rc<Site>; 2],
+    place: Place,
     /// The backup keys so far, with their private keys. The last one is in use.
     keys: Vec<(Recipient, String)>,
-    /// The oldest first.
+    /// The oldest first. It lacks what the continuous backup has added since the last look.
     points: Vec<Point>,
-    /// The notes of a copy of the cluster, and when it was made.
-    copy: (BTreeMap<RunId, u64>, BackupTime),
+    /// Of the last single backup, and of the last continuous one.
+    settings: [Settings; 2],
+    shipper: Option<Shipper>,
+    /// The notes of a copy of the cluster.
+    copy: BTreeMap<RunId, u64>,
     is_forked: bool,
     effects: BTreeSet<&'static str>,
 }
 
+/// What a run was asked for.
+#[derive(Clone, Default)]
+struct Settings {
+    /// None for all.
+    buckets: BTreeSet<BucketId>,
+    has_plain_secrets: bool,
+    /// The number of its key.
+    key: Option<usize>,
+}
+
 #[test]
 fn each_point_restores_what_the_model_had_and_nothing_else_changes() {
-    let seeds =
-        std::env::var("TROUPE_TEST_BACKUP_SEEDS").map_or(tried(36, 6), |it| it.parse().unwrap());
+    let number = |name| std::env::var(name).ok().map(|it| it.parse().unwrap());
+    let first: u64 = number("TROUPE_TEST_SEED").unwrap_or(0);
+    let count = number("TROUPE_TEST_BACKUP_SEEDS").unwrap_or(tried(35, 7));
+
     let mut effects = BTreeSet::new();
-    for batch in Vec::from_iter(0..seeds).chunks(THREADS) {
+    for batch in Vec::from_iter(first..first + count).chunks(THREADS) {
         // A failure names its thread, and so its seed.
         let start = |&seed: &u64| {
             let thread = std::thread::Builder::new().name(format!("seed {seed}"));
@@ -105,41 +148,49 @@ fn each_point_restores_what_the_model_had_and_nothing_else_changes() {
         let ends: Vec<_> = threads.into_iter().map(JoinHandle::join).collect();
         effects.extend(ends.into_iter().flat_map(Result::unwrap));
     }
-    let lacking: Vec<_> = EFFECTS.iter().filter(|it| !effects.contains(*it)).collect();
-    assert!(lacking.is_empty(), "never happened: {lacking:?}");
+
+    // The replay of one seed need not have them all.
+    let wanted = EFFECTS.iter().chain(tried(&RARE_EFFECTS[..], &[]));
+    let lacking: Vec<_> = wanted.filter(|it| !effects.contains(*it)).collect();
+    assert!(
+        count == 1 || lacking.is_empty(),
+        "never happened: {lacking:?}"
+    );
 }
 
 async fn run(seed: u64) -> BTreeSet<&'static str> {
-    // Steps take seconds and the clock jumps by hours, so no step spans a midnight.
+    let circumstances = Rc::new(Circumstances::draw(seed));
+    println!("seed {seed}: {circumstances:?}");
+    // The seeds must not share the clocks of the real process.
+    process::simulate(Rc::default());
     simulate_clocks(WallMs(300_000 * HOUR_MS));
+    knob::lower(circumstances.knobs.clone());
+
     let mut story = Story {
-        sites: [Site::start(seed).await, Site::start(!seed).await],
-        store: Arc::default(),
+        sites: [
+            Site::start(seed, circumstances.nodes[0], &circumstances).await,
+            Site::start(!seed, circumstances.nodes[1], &circumstances).await,
+        ],
+        place: Place::new(&circumstances),
+        circumstances,
         keys: Vec::new(),
         points: Vec::new(),
-        copy: (BTreeMap::new(), BackupTime(0)),
+        settings: Default::default(),
+        shipper: None,
+        copy: BTreeMap::new(),
         is_forked: false,
         effects: BTreeSet::new(),
     };
     story.sites[0].populate().await;
 
-    for _ in 0..STEPS {
-        let site = &story.sites[0];
-        match site.below(20) {
-            _ if story.points.is_empty() => story.back_up().await,
-            0..5 => story.back_up().await,
-            5..7 => story.prune().await,
-            7 => story.sites[1].change().await,
-            8 if site.one_in(2) => story.copy = (site.notes.borrow().clone(), BackupTime::now()),
-            8 => story.sites[1] = Site::start(site.below(usize::MAX) as u64).await,
-            9 | 10 => {
-                // A prune takes a longer gap for a wrong clock.
-                let now = BackupTime::now();
-                if now.0 - story.points.last().unwrap().time.0 < 72 * HOUR_MS {
-                    simulate_clocks(WallMs(now.0 + site.pick(&[3, 13, 24]) * HOUR_MS));
-                }
-            }
-            _ => story.restore().await,
+    // Chance alone seldom changes the key at the moment that matters most.
+    let steps = story.circumstances.steps;
+    let key_step = 1 + story.sites[0].below(steps - 1);
+    for step in 0..steps {
+        if step == key_step {
+            story.change_key_beside_a_shipper().await;
+        } else {
+            story.step().await;
         }
         sleep(Duration::from_millis(400)).await;
         if story.sites[0].one_in(2) {
@@ -147,35 +198,140 @@ async fn run(seed: u64) -> BTreeSet<&'static str> {
         }
     }
 
-    for point in &story.points {
+    // Its few steps may not have compared the bulk with a backup.
+    if story.circumstances.bulk.is_some() {
+        story.sites[0].change().await;
+        story.restore(true).await;
+    }
+
+    story.check_shipped().await;
+    story.stop_shipper().await;
+    let stride = story.points.len().div_ceil(tried(30, 3));
+    for point in story.points.iter().step_by(stride) {
         story.check_point(point).await;
     }
     story.effects
 }
 
 impl Story {
-    async fn back_up(&mut self) {
-        let dice = &self.sites[0];
-        let is_stranger = !self.points.is_empty() && dice.one_in(10);
-        let is_stale = self.points.last().is_some_and(|it| it.time > self.copy.1);
-        let is_copy = is_stale && !is_stranger && dice.one_in(5);
-        let site = &self.sites[usize::from(is_stranger)];
-        let is_continuous = dice.one_in(2);
+    async fn step(&mut self) {
+        let site = Rc::clone(&self.sites[0]);
+        match site.below(24) {
+            _ if self.points.is_empty() => self.back_up(false).await,
+            0..6 => self.back_up(false).await,
+            6..8 => self.prune().await,
+            8 => self.sites[1].change().await,
+            9 if site.one_in(2) => self.copy = site.notes.borrow().clone(),
+            9 => {
+                let seed = site.below(usize::MAX) as u64;
+                let nodes = self.circumstances.nodes[1];
+                self.sites[1] = Site::start(seed, nodes, &self.circumstances).await;
+            }
+            10 | 11 => self.jump_ahead().await,
+            12 => {
+                self.check_shipped().await;
+                self.stop_shipper().await;
+            }
+            13 if self.shipper.is_some() && site.one_in(3) => self.prune_at_any_moment().await,
+            13 => self.check_shipped().await,
+            _ => self.restore(false).await,
+        }
+    }
 
-        let new_key = dice.one_in(if is_copy { 2 } else { 5 }).then(new_key);
+    /// Sets the clock to a later hour, or to just before a midnight.
+    async fn jump_ahead(&mut self) {
+        let site = Rc::clone(&self.sites[0]);
+        let now = BackupTime::now();
+        // A prune takes a longer gap for a wrong clock.
+        if now.0 - self.points.last().unwrap().manifest.time.0 > 72 * HOUR_MS {
+            return;
+        }
+
+        let hour_ms = (now.0 / HOUR_MS + site.pick(&[3, 13, 24])) * HOUR_MS;
+        let is_before_midnight = site.one_in(3);
+        let pause = site.pause_for_a_change().await;
+        self.sites[1].pause_for_a_change().await;
+        simulate_clocks(WallMs(match is_before_midnight {
+            true => hour_ms.next_multiple_of(DAY_MS) - 10_000,
+            false => hour_ms,
+        }));
+        for site in &self.sites {
+            site.agree_on_the_time().await;
+        }
+        drop(pause);
+
+        // The run cannot tell the jump from a sleep of its machine. Its node then begins another.
+        if let Some(shipper) = self.shipper.take() {
+            site.write_text("after a jump").await;
+            let failure = shipper.failure().await;
+            assert!(failure.contains("has lapsed"), "{failure}");
+            self.learn_points().await;
+            self.start_shipper(self.settings[1].clone()).await;
+        }
+
+        // No other step spans a midnight.
+        if is_before_midnight {
+            for _ in 0..4 {
+                site.change().await;
+                sleep(Duration::from_secs(3)).await;
+            }
+            let is_shipped = self.shipper.is_some();
+            self.note_if(is_shipped, "a continuous backup passes midnight");
+        }
+        self.check_shipped().await;
+    }
+
+    async fn change_key_beside_a_shipper(&mut self) {
+        if self.shipper.is_none() {
+            let settings = Settings {
+                key: self.keys.len().checked_sub(1),
+                ..Settings::default()
+            };
+            self.start_shipper(settings).await;
+            self.check_shipped().await;
+        }
+        self.back_up(true).await;
+    }
+
+    /// Unless it `must_change_key`, it may also begin a continuous backup, or be refused.
+    async fn back_up(&mut self, must_change_key: bool) {
+        let dice = Rc::clone(&self.sites[0]);
+        let pause = self.settle().await;
+        let newest = self.points.last().map(|point| point.manifest);
+        let is_stranger = newest.is_some() && !must_change_key && dice.one_in(10);
+        let is_stale =
+            newest.is_some_and(|it| self.copy.get(&it.run) != dice.notes.borrow().get(&it.run));
+        let is_copy = is_stale && !is_stranger && !must_change_key && dice.one_in(7);
+        let site = Rc::clone(&self.sites[usize::from(is_stranger)]);
+        let is_continuous =
+            !must_change_key && dice.one_in(if self.shipper.is_some() { 5 } else { 2 });
+
+        let is_key_drawn = match newest {
+            None => self.circumstances.begins_with_a_key,
+            Some(_) if must_change_key => true,
+            Some(_) if is_copy => dice.one_in(2),
+            Some(_) if self.shipper.is_some() => dice.one_in(4),
+            Some(_) => dice.one_in(8),
+        };
+        let new_key = is_key_drawn.then(new_key);
         let key = new_key
             .as_ref()
             .or(self.keys.last().filter(|_| !dice.one_in(12)));
         let recipient = key.map(|(recipient, _)| recipient.clone());
-        let state = site.state(BackupTime::now()).await;
-        let mut chosen: BTreeSet<_> = state.buckets.keys().copied().collect();
-        let is_partial = !is_continuous && dice.one_in(2);
+        let control = site.service.control.snapshot().clone();
+        let mut chosen: BTreeSet<_> = control.buckets().iter().map(|it| it.id).collect();
+        let is_partial = !is_continuous && dice.one_in(if is_key_drawn { 5 } else { 2 });
         chosen.retain(|_| is_partial && dice.one_in(2));
+        let some_name = |id: &BucketId| {
+            let aliases = control.bucket(*id).unwrap().global_aliases.iter();
+            let names = aliases.map(ToString::to_string).chain([id.to_string()]);
+            dice.pick(&Vec::from_iter(names))
+        };
         let options = BackupOptions {
-            buckets: chosen.iter().map(ToString::to_string).collect(),
+            buckets: chosen.iter().map(some_name).collect(),
             has_plain_secrets: dice.one_in(2),
             is_repository_new: dice.one_in(4),
-            is_key_new: !is_continuous && !dice.one_in(3),
+            is_key_new: must_change_key || (!is_continuous && !dice.one_in(4)),
         };
         let refusal = if is_stranger {
             Some("holds the backups of another cluster")
@@ -189,143 +345,242 @@ impl Story {
             None
         };
 
-        let before = (self.objects().await, site.notes.borrow().clone());
-        let has_secrets = recipient.is_some() || options.has_plain_secrets;
-        let repository = slow(&self.store, None, recipient);
-        let is_busy = refusal.is_none() && chosen.is_empty();
-        site.busy_rounds
-            .set(if is_busy { dice.pick(&[0, 3, 6]) } else { 0 });
-        site.notes_of_copy
-            .replace(is_copy.then(|| self.copy.0.clone()));
-        site.states.replace(Some(BTreeMap::new()));
-        let outcome = match is_continuous {
-            true => self.ship(site, &repository, &options).await,
-            false => crate::create(Cluster(site), &repository, &options, &Meter::default())
-                .await
-                .map(drop),
+        let repository = self.place.open(None, recipient);
+        let command = async {
+            if is_continuous {
+                claim(&site, &repository, &options).await
+            } else {
+                let meter = Meter::default();
+                let created = crate::create(Cluster(&*site), &repository, &options, &meter).await;
+                created.map(drop)
+            }
         };
-        site.notes_of_copy.take();
-        site.busy_rounds.take();
-        let states = site.states.take().unwrap();
-
         if let Some(refusal) = refusal {
-            let error = outcome.unwrap_err();
-            assert!(error.to_string().contains(refusal), "{refusal}: {error}");
-            assert!(
-                (self.objects().await, site.notes.borrow().clone()) == before,
-                "{error}"
-            );
-            self.is_forked |= matches!(error, BackupError::Diverged(_));
-            self.effects.insert(refusal);
+            site.notes_of_copy
+                .replace(is_copy.then(|| self.copy.clone()));
+            self.check_refused(&site, command, refusal).await;
+            site.notes_of_copy.take();
             return;
         }
-        outcome.unwrap();
 
-        self.effects.insert(if is_continuous {
-            "a continuous backup"
-        } else {
-            "a single backup"
+        drop(pause);
+        let is_busy = chosen.is_empty() && !is_continuous;
+        site.busy_steps.set(match is_busy {
+            true if is_key_drawn => dice.pick(&[0, 8, 8, 8]),
+            true => dice.pick(&[0, 3, 8]),
+            false => 0,
         });
-        self.effects
-            .extend(chosen.first().map(|_| "a backup of some buckets"));
-        if let Some(key) = new_key {
-            self.effects
-                .extend(self.keys.first().map(|_| "the key changes"));
-            self.keys.push(key);
+        command.await.unwrap();
+        site.busy_steps.take();
+
+        let has_new_key = new_key.is_some();
+        self.note_if(has_new_key && !self.keys.is_empty(), "the key changes");
+        self.note_if(!chosen.is_empty(), "a backup of some buckets");
+        self.note_if(!is_continuous, "a single backup");
+        self.note_if(is_continuous, "a continuous backup");
+        self.keys.extend(new_key);
+        let settings = Settings {
+            buckets: chosen,
+            has_plain_secrets: options.has_plain_secrets,
+            key: self.keys.len().checked_sub(1),
+        };
+        if !is_continuous {
+            self.settings[0] = settings.clone();
         }
 
-        let known = self.points.last().map(|point| point.time);
-        let listed = self.manifests().await;
-        self.points
-            .retain(|point| listed.iter().any(|it| it.time == point.time));
-        assert!(listed.last().map(|it| it.time) > known);
-        for manifest in listed.into_iter().filter(|it| Some(it.time) > known) {
-            let state = states[&manifest.time].clone();
-            let contents = repository.contents(manifest).await.unwrap();
+        if has_new_key {
+            self.check_old_key_is_out().await;
+        }
+        if is_continuous {
+            self.stop_shipper().await;
+            self.start_shipper(settings).await;
+            self.check_shipped().await;
+        }
+        self.check_newest(newest).await;
+    }
+
+    async fn check_refused(
+        &mut self,
+        site: &Site,
+        command: impl Future<Output = Result<(), BackupError>>,
+        refusal: &'static str,
+    ) {
+        let traces = async || {
+            let notes = site.notes.borrow().clone();
+            (self.place.objects().await, self.place.leases().await, notes)
+        };
+        let before = traces().await;
+        let error = command.await.unwrap_err();
+        assert!(error.to_string().contains(refusal), "{refusal}: {error}");
+        assert!(traces().await == before, "{error}");
+
+        self.is_forked |= matches!(error, BackupError::Diverged(_));
+        self.effects.insert(refusal);
+    }
+
+    /// A continuous backup that was forgotten at a change of the key stops, and ships nothing new.
+    async fn check_old_key_is_out(&mut self) {
+        let Some(shipper) = self.shipper.take() else {
+            return;
+        };
+        let before = self.place.objects().await;
+        let text = format!("written after key {}", self.keys.len());
+        self.sites[0].write_text(&text).await;
+
+        let old_key = self.settings[1].key;
+        let (refusal, effect) = match old_key {
+            _ if self.circumstances.is_folder => ("was replaced", "a folder notices a new key"),
+            Some(_) => ("another key", "a new key stops the continuous backup"),
+            None => ("would not be", "a first key stops the continuous backup"),
+        };
+        let failure = shipper.failure().await;
+        assert!(failure.contains(refusal), "{refusal}: {failure}");
+        self.effects.insert(effect);
+
+        let reader = self.reader(old_key);
+        let mut added = self.place.objects().await;
+        added.retain(|name, _| !before.contains_key(name));
+        for name in added.keys() {
+            let content = reader.content(Name::parse(name).unwrap()).await.unwrap();
+            let is_shown = String::from_utf8_lossy(&content).contains(&text);
+            assert!(!is_shown, "the old key opens a later write in {name}");
+        }
+
+        // A folder whose file `repository` was replaced does not let the run release them.
+        assert!(self.circumstances.is_folder || self.place.leases().await.is_empty());
+        self.place.expire_leases().await;
+    }
+
+    /// Checks the newest backup, which follows the one that was `known`.
+    async fn check_newest(&mut self, known: Option<Manifest>) {
+        let _pause = self.sites[0].pause().await;
+        self.learn_points().await;
+        let point = self.points.last().unwrap();
+        assert!(Some(point.manifest) > known);
+        assert_eq!(point.key, self.keys.len().checked_sub(1));
+
+        let span = self.reader(None).spans().await.unwrap().pop().unwrap();
+        assert_eq!(
+            (span.to, span.buckets),
+            (point.manifest.time, Some(point.held.len()))
+        );
+        assert_eq!(
+            [span.whole, span.encrypted, span.secrets],
+            [point.is_whole, point.key.is_some(), point.has_secrets]
+        );
+        // `check_shipped` has compared a continuous one.
+        if !point.is_continuous {
+            self.check_point(point).await;
+        }
+    }
+
+    async fn start_shipper(&mut self, settings: Settings) {
+        let site = &self.sites[0];
+        let recipient = settings.key.map(|key| self.keys[key].0.clone());
+        let repository = self.place.open(None, recipient);
+        let options = BackupOptions {
+            has_plain_secrets: settings.has_plain_secrets,
+            ..BackupOptions::default()
+        };
+        claim(site, &repository, &options).await.unwrap();
+
+        self.shipper = Some(Shipper::start(site, repository, options).await);
+        self.settings[1] = settings;
+        for _ in 0..site.pick(&[0, 0, 3]) {
+            sleep(Duration::from_millis(site.below(1000) as u64)).await;
+            site.change().await;
+        }
+    }
+
+    async fn stop_shipper(&mut self) {
+        let _pause = self.sites[0].pause().await;
+        if let Some(shipper) = self.shipper.take() {
+            shipper.kill().await;
+            // A folder finishes the writes that have begun.
+            sleep(Duration::from_millis(1)).await;
+            self.place.expire_leases().await;
+        }
+        self.learn_points().await;
+    }
+
+    /// The continuous backup catches up with the cluster, even if it sees no reason to write.
+    async fn check_shipped(&mut self) {
+        let Some(shipper) = &mut self.shipper else {
+            return;
+        };
+        shipper.catch_up().await;
+        let run = shipper.run;
+
+        let _pause = self.sites[0].pause().await;
+        self.learn_points().await;
+        let newest = self.points.iter().rfind(|it| it.manifest.run == run);
+        let state = self.sites[0].state(BackupTime::now()).await;
+        let present = Point {
+            held: state.buckets.keys().copied().collect(),
+            state: Rc::new(state),
+            ..newest.unwrap().clone()
+        };
+        self.check_point(&present).await;
+    }
+
+    /// Pauses the continuous backup at a moment when it scans nothing, so that the repository stays
+    /// as it is.
+    async fn settle(&mut self) -> Pause {
+        loop {
+            let pause = self.sites[0].pause().await;
+            // The last round may have ordered a scan, which has yet to take its lease.
+            sleep(2 * self.circumstances.latency).await;
+            let leases = self.place.leases().await;
+            if !leases.iter().any(|name| name.ends_with("-scan")) {
+                self.place.renew_leases().await;
+                self.learn_points().await;
+                return pause;
+            }
+            drop(pause);
+            self.shipper.as_mut().unwrap().catch_up().await;
+        }
+    }
+
+    /// Adds the backups that are new. No other one may be gone.
+    async fn learn_points(&mut self) {
+        let mut listed = self.manifests().await;
+        assert!(self.points.iter().all(|it| listed.contains(&it.manifest)));
+        listed.retain(|manifest| self.points.iter().all(|it| it.manifest != *manifest));
+
+        for manifest in listed {
+            let contents = self.reader(None).contents(manifest).await.unwrap();
+            let is_continuous = contents.shipper.is_some();
+            let settings = &self.settings[usize::from(is_continuous)];
+            let state = Rc::clone(&self.sites[0].states.borrow()[&manifest.time]);
             let held: BTreeSet<_> = contents.buckets.into_keys().collect();
-            let is_whole = chosen.is_empty() && held.iter().eq(state.buckets.keys());
-            assert!(is_whole || held == chosen || is_continuous);
+            let is_whole = settings.buckets.is_empty() && held.iter().eq(state.buckets.keys());
+            assert!(is_whole || held == settings.buckets || is_continuous);
             assert_eq!(contents.is_whole, is_whole);
 
+            let has_secrets = settings.key.is_some() || settings.has_plain_secrets;
             let point = Point {
-                time: manifest.time,
-                run: manifest.run.0,
+                manifest,
                 state,
                 held,
                 is_whole,
                 is_continuous,
                 has_secrets,
-                has_history: has_secrets && chosen.is_empty(),
-                key: self.keys.len().checked_sub(1),
+                has_history: has_secrets && settings.buckets.is_empty(),
+                key: settings.key,
             };
-            self.check_secrecy(&point, manifest).await;
+            self.check_secrecy(&point).await;
             self.points.push(point);
         }
-
-        let point = self.points.last().unwrap();
-        let span = self.reader(None).spans().await.unwrap().pop().unwrap();
-        assert_eq!(
-            (span.to, span.buckets),
-            (point.time, Some(point.held.len()))
-        );
-        assert_eq!(
-            [span.whole, span.encrypted, span.secrets],
-            [point.is_whole, point.key.is_some(), has_secrets]
-        );
-        self.check_point(point).await;
+        self.points.sort_by_key(|point| point.manifest);
     }
 
-    /// A continuous backup for some rounds, at times beside a prune.
-    async fn ship(
-        &self,
-        site: &Site,
-        repository: &Repository,
-        options: &BackupOptions,
-    ) -> Result<(), BackupError> {
-        let shipper = Some(site.service.node);
-        history::claim(
-            Cluster(site),
-            site.id,
-            repository,
-            shipper,
-            options.rights(),
-        )
-        .await?;
-        let leases = &Leases::new(repository);
-        leases.take(Purpose::Ship(site.service.node)).await?;
-        let run = BackupRun {
-            cluster: Cluster(site),
-            id: site.id,
-            leases,
-            options,
-            meter: &Meter::default(),
-            interval: Duration::from_secs(1),
-            shipper,
-        };
-        let on_backup = &mut |backup| match site.busy_rounds.get() {
-            0 => ControlFlow::Break(backup),
-            _ => ControlFlow::Continue(()),
-        };
-
-        let prune = async {
-            if site.one_in(6) {
-                sleep(Duration::from_millis(site.below(4000) as u64)).await;
-                let retention = Retention {
-                    keep: Duration::ZERO,
-                    thin: None,
-                };
-                crate::prune(&self.reader(None), retention, false, &Meter::default())
-                    .await
-                    .unwrap();
-            }
-        };
-        tokio::join!(leases.keep_during(run.capture(on_backup)), prune)
-            .0
-            .map(drop)
+    fn note_if(&mut self, has_happened: bool, effect: &'static str) {
+        self.effects.extend(has_happened.then_some(effect));
     }
 
     /// A backup holds no secret that it does not need, and hides all that its key should hide.
-    async fn check_secrecy(&self, point: &Point, manifest: Manifest) {
+    async fn check_secrecy(&self, point: &Point) {
+        let manifest = point.manifest;
         let name = Name::Catalog(manifest.run, manifest.contents);
         let catalog: Catalog = self.reader(point.key).get(name).await.unwrap();
         assert_eq!(catalog.marker_keys.is_some(), point.has_history);
@@ -356,41 +611,56 @@ impl Story {
                 bucket: Some(id.to_string()),
                 partitions: PartitionFilter::All,
                 into: "check".parse().ok(),
-                at: Some(RestoreTime::At(point.time)),
+                at: Some(RestoreTime::At(point.manifest.time)),
                 mode: RestoreMode::Missing,
                 revives_access: false,
             };
             let sink = Sink(site, RefCell::default());
             let meter = Meter::default();
             let plan = Restore::plan(Cluster(&sink), &repository, &options, &meter).await;
-            assert_eq!(plan.unwrap().report().time, point.time);
+            assert_eq!(plan.unwrap().report().time, point.manifest.time);
             let expected = point.state.buckets[id].items.clone();
             assert_eq!(state::unexpired(sink.1.take()), state::unexpired(expected));
         }
     }
 
+    /// A prune that keeps as little as it may, while the continuous backup scans and ships.
+    async fn prune_at_any_moment(&mut self) {
+        self.sites[0].change().await;
+        sleep(Duration::from_millis(self.sites[0].below(2000) as u64)).await;
+        let retention = Retention {
+            keep: Duration::ZERO,
+            thin: None,
+        };
+        let pruned = crate::prune(&self.reader(None), retention, false, &Meter::default()).await;
+        pruned.unwrap();
+
+        let listed = self.manifests().await;
+        self.points.retain(|it| listed.contains(&it.manifest));
+        self.check_shipped().await;
+    }
+
     async fn prune(&mut self) {
-        let dice = &self.sites[0];
+        let _pause = self.settle().await;
+        let dice = Rc::clone(&self.sites[0]);
         // A past day with several backups is rare, so it is mostly thinned and not deleted.
-        let days = self.points.chunk_by(|a, b| a.time.day() == b.time.day());
+        let days = self.points.chunk_by(is_same_day);
         let must_thin = days.rev().skip(1).any(|day| day.len() > 1) && !dice.one_in(4);
 
-        let cutoff = BackupTime(self.points[dice.below(self.points.len())].time.0 + 20);
+        let cutoff = BackupTime(self.points[dice.below(self.points.len())].manifest.time.0 + 20);
         let cutoff = if dice.one_in(2) || must_thin {
-            BackupTime(self.points[0].time.0 - 1000)
+            BackupTime(self.points[0].manifest.time.0 - 1000)
         } else {
             cutoff
         };
-        // The prune reads the clock a little later.
-        if self
-            .points
-            .iter()
-            .any(|it| (cutoff.0..cutoff.0 + 100).contains(&it.time.0))
-        {
+        // The prune reads the clock a little later, and the cutoff must have come.
+        let is_near = |time: BackupTime| (cutoff.0..cutoff.0 + 100).contains(&time.0);
+        if self.points.iter().any(|it| is_near(it.manifest.time)) {
             return;
         }
-        let thin = (!dice.one_in(3) || must_thin)
-            .then(|| Duration::from_millis(dice.pick(&[1, 24 * HOUR_MS])));
+        sleep(Duration::from_millis(20)).await;
+        let thin =
+            (!dice.one_in(3) || must_thin).then(|| Duration::from_millis(dice.pick(&[1, DAY_MS])));
         let thin_day = thin.map_or(0, |thin| BackupTime::now().minus(thin).day());
 
         let repository = self.reader(None);
@@ -401,26 +671,28 @@ impl Story {
                 .await
                 .unwrap()
         };
-        let before = self.objects().await;
+        let before = self.place.objects().await;
         let announced = prune(true).await;
-        assert!(self.objects().await == before);
+        assert!(self.place.objects().await == before);
         let pruned = prune(false).await;
         assert_eq!(format!("{announced:?}"), format!("{pruned:?}"));
 
         let listed = self.manifests().await;
-        let left: Vec<BackupTime> = listed.iter().map(|it| it.time).collect();
-        assert_eq!(left, self.kept(cutoff, thin_day, &left));
+        assert_eq!(listed, self.kept(cutoff, thin_day, &listed));
         assert_eq!(
             pruned.deleted_backups as usize,
-            self.points.len() - left.len()
+            self.points.len() - listed.len()
         );
-        for point in self.points.extract_if(.., |it| !left.contains(&it.time)) {
-            self.effects.insert(if point.time > cutoff {
+        let is_deleted = |point: &mut Point| !listed.contains(&point.manifest);
+        for point in self.points.extract_if(.., is_deleted) {
+            self.effects.insert(if point.manifest.time > cutoff {
                 "a day is thinned"
             } else {
                 "a prune deletes"
             });
         }
+        let running = self.shipper.as_ref().map(|shipper| shipper.run);
+        self.note_if(running.is_some(), "a prune beside the continuous backup");
 
         let mut needed = BTreeSet::from([Name::Repository]);
         for manifest in listed {
@@ -432,14 +704,20 @@ impl Story {
                     .map(|scan| Name::Items(scan.baseline)),
             );
             needed.extend(repository.needed(manifest).await.unwrap());
-            needed.extend([Name::Manifest(manifest), Name::CommitMarker(manifest)]);
+            needed.insert(Name::Manifest(manifest));
             needed.insert(Name::Contents(manifest.run, manifest.contents));
+            // A run that was stopped may not have written it.
+            let marker = Name::CommitMarker(manifest);
+            needed.extend(before.contains_key(&marker.to_string()).then_some(marker));
         }
-        let needed: BTreeSet<String> = needed.iter().map(ToString::to_string).collect();
-        assert_eq!(
-            self.objects().await.into_keys().collect::<BTreeSet<_>>(),
-            needed
-        );
+        let objects = self.place.objects().await.into_keys();
+        let mut left: BTreeSet<Name> = objects.map(|name| Name::parse(&name).unwrap()).collect();
+        // The next backup of a run may need the changes that it has stored since its last one.
+        left.retain(|name| {
+            needed.contains(name)
+                || !matches!(name, Name::Changes(run, ..) if Some(*run) == running)
+        });
+        assert_eq!(left, needed);
 
         let found = crate::verify(&repository, None, &meter).await.unwrap();
         assert!(found.faults.is_empty(), "{found:?}");
@@ -450,36 +728,53 @@ impl Story {
     }
 
     /// The backups that a prune keeps. Of a thinned day, one continuous backup may be `left` too.
-    fn kept(&self, cutoff: BackupTime, thin_day: u64, left: &[BackupTime]) -> Vec<BackupTime> {
-        let mut wanted = Vec::new();
-        for day in self.points.chunk_by(|a, b| a.time.day() == b.time.day()) {
-            let number = day[0].time.day();
-            let is_thinned = number < thin_day && number < self.points.last().unwrap().time.day();
-            let Some(last) = day.iter().rfind(|it| it.is_whole).filter(|_| is_thinned) else {
-                wanted.extend(day);
+    fn kept(&self, cutoff: BackupTime, thin_day: u64, left: &[Manifest]) -> Vec<Manifest> {
+        let mut wanted = BTreeSet::new();
+        let mut days = self.points.chunk_by(is_same_day).peekable();
+        while let Some(day) = days.next() {
+            let next_day = days.peek().filter(|_| day[0].manifest.day() < thin_day);
+            let Some((last, next_day)) = day.iter().rfind(|it| it.is_whole).zip(next_day) else {
+                wanted.extend(day.iter().map(|it| it.manifest));
                 continue;
             };
+            let is_first = |it: &&Point| it.is_whole && it.is_continuous;
             let first = day
                 .iter()
-                .find(|it| it.is_whole && it.is_continuous && left.contains(&it.time));
-            wanted.extend(first.filter(|first| first.time < last.time));
-            wanted.push(last);
+                .filter(is_first)
+                .find(|it| left.contains(&it.manifest));
+            wanted.extend(first.map(|it| it.manifest));
+
+            // If the run went on through midnight, its first backup of the next day can stand in.
+            let goes_on = next_day
+                .iter()
+                .any(|it| it.manifest.run == last.manifest.run);
+            if first.is_none() || !goes_on {
+                wanted.insert(last.manifest);
+            }
         }
 
-        let mut kept: Vec<&Point> = Vec::new();
+        let mut kept: Vec<Manifest> = Vec::new();
         let mut buckets = BTreeSet::new();
-        for point in wanted.into_iter().rev() {
-            let is_old = point.time <= cutoff;
-            let is_in_kept_run = kept.iter().any(|it| it.run == point.run);
-            if !is_old || point.is_whole || is_in_kept_run || !point.held.is_subset(&buckets) {
-                kept.push(point);
+        let mut has_whole = false;
+        // The continuous backup builds on all since its last backup of every bucket.
+        let mut building = self.shipper.as_ref().map(|shipper| shipper.run);
+        for point in self.points.iter().rev() {
+            let manifest = point.manifest;
+            let is_wanted = wanted.contains(&manifest);
+            let is_built_on = building == Some(manifest.run);
+            building = building.filter(|_| !(is_built_on && point.is_whole));
+
+            let mut is_kept = is_built_on || (is_wanted && manifest.time > cutoff);
+            if is_wanted && manifest.time <= cutoff && !has_whole {
+                let is_in_kept_run = kept.iter().any(|it| it.run == manifest.run);
+                is_kept |= point.is_whole || is_in_kept_run || !point.held.is_subset(&buckets);
+                has_whole = point.is_whole;
+                buckets.extend(&point.held);
             }
-            if is_old && point.is_whole {
-                break;
-            }
-            buckets.extend(point.held.iter().filter(|_| is_old));
+            kept.extend(is_kept.then_some(manifest));
         }
-        kept.iter().rev().map(|point| point.time).collect()
+        kept.reverse();
+        kept
     }
 
     fn restore_options(&self, is_same_cluster: bool) -> RestoreOptions {
@@ -490,7 +785,7 @@ impl Story {
             names.extend(bucket.names.iter().cloned().chain([id.to_string()]));
         }
         let is_all = dice.one_in(if is_same_cluster { 15 } else { 2 });
-        let partition = PartitionKey::new(dice.pick(&PARTITIONS)).unwrap();
+        let partition = PartitionKey::new(&dice.pick(&self.circumstances.partitions)).unwrap();
         let partitions = match dice.below(4) {
             0 if !is_all => PartitionFilter::One(partition),
             1 if !is_all => PartitionFilter::Prefix(partition),
@@ -507,26 +802,30 @@ impl Story {
             revives_access: into.is_none() && dice.one_in(4),
             into,
             at: (!dice.one_in(5))
-                .then(|| RestoreTime::At(BackupTime(point.time.0 + dice.pick(&[0, 9])))),
-            mode: dice.pick(&[
-                RestoreMode::Missing,
-                RestoreMode::Replace,
-                RestoreMode::Exact,
-            ]),
+                .then(|| RestoreTime::At(BackupTime(point.manifest.time.0 + dice.pick(&[0, 9])))),
+            mode: dice.pick(&MODES),
         }
     }
 
-    async fn restore(&mut self) {
-        let is_same_cluster = self.sites[0].one_in(2);
-        let site = &self.sites[usize::from(!is_same_cluster)];
+    /// One that `is_of_the_bulk` sets that whole bucket back to its oldest backup.
+    async fn restore(&mut self, is_of_the_bulk: bool) {
+        let pause = self.sites[0].pause().await;
+        self.learn_points().await;
+        let is_same_cluster = is_of_the_bulk || self.sites[0].one_in(2);
+        let site = &*self.sites[usize::from(!is_same_cluster)];
         let mut options = self.restore_options(is_same_cluster);
+        if is_of_the_bulk {
+            options.bucket = Some(NAMES[0].to_owned());
+            options.partitions = PartitionFilter::All;
+            options.into = None;
+            options.at = Some(RestoreTime::At(self.points[0].manifest.time));
+        }
         let began = BackupTime::now();
         let name = options.bucket.clone();
-        let lost = site
-            .state(began)
-            .await
-            .named(name.as_deref().unwrap_or_default());
-        if let Some(id) = lost.filter(|_| site.one_in(3)) {
+        let control = site.service.control.snapshot().clone();
+        let lost = name.as_ref().and_then(|name| control.resolve_global(name));
+        let lost = lost.map(|bucket| bucket.id);
+        if let Some(id) = lost.filter(|_| !is_of_the_bulk && site.one_in(4)) {
             site.delete_bucket(id).await;
         }
         if name.is_none() && site.one_in(2) {
@@ -534,41 +833,50 @@ impl Story {
         }
         let present = site.state(began).await;
 
-        let at = if let Some(RestoreTime::At(at)) = options.at {
-            at
-        } else {
-            began
+        let time_of = |options: &RestoreOptions| match options.at {
+            Some(RestoreTime::At(at)) => at,
+            _ => BackupTime(u64::MAX),
         };
-        let chosen = choose(&self.points, at, name.as_deref(), &present);
-        let point = chosen.map(|(place, _)| &self.points[place]);
-        let mut repository = self.reader_of(0..self.keys.len());
-        // A reader accepts either encrypted backups or the others.
-        if let Some(point) = point.filter(|it| it.key.is_none() && !self.keys.is_empty()) {
-            options.at = Some(RestoreTime::At(point.time));
-            repository = self.reader(None);
+        let choice = |at, is_authentic: &dyn Fn(&Point) -> bool| {
+            choose(&self.points, at, name.as_deref(), &present, is_authentic)
+        };
+
+        // A reader with keys accepts only encrypted backups, so mostly the operator leaves them out
+        // for an older one.
+        let mut keys = 0..self.keys.len();
+        if let Ok((place, _)) = choice(time_of(&options), &|_| true)
+            && self.points[place].key.is_none()
+            && !keys.is_empty()
+            && !site.one_in(6)
+        {
+            options.at = Some(RestoreTime::At(self.points[place].manifest.time));
+            keys = 0..0;
         }
-        let expected = chosen.ok_or("").and_then(|(place, bucket)| {
-            let points = &self.points[place..];
-            Restoration {
-                points,
+        let chosen = choice(time_of(&options), &|it| it.key.is_some() || keys.is_empty());
+        let repository = self.reader_of(keys);
+        let expect = |options: &RestoreOptions| -> Result<_, String> {
+            let (place, bucket) = chosen.clone()?;
+            let restoration = Restoration {
+                points: &self.points[place..],
                 bucket,
-                options: &options,
+                options,
                 present: &present,
                 is_same_cluster,
-            }
-            .outcome()
-        });
+            };
+            Ok((self.points[place].manifest.time, restoration.outcome()?))
+        };
 
         let meter = Meter::default();
         let plan = async || Restore::plan(Cluster(site), &repository, &options, &meter).await;
         site.writes_left.set(0);
-        let (restore, expected) = match (plan().await, expected) {
+        let (restore, (time, expected)) = match (plan().await, expect(&options)) {
             (Ok(restore), Ok(expected)) => (restore, expected),
             (Err(error), Err(refusal)) => {
                 assert!(
-                    error.to_string().contains(refusal),
+                    error.to_string().contains(&refusal),
                     "{options:?}: {refusal}: {error}"
                 );
+                self.effects.insert("a restore is refused");
                 return;
             }
             (plan, model) => panic!(
@@ -577,16 +885,38 @@ impl Story {
                 model.err()
             ),
         };
-        assert_eq!(restore.report().time, point.unwrap().time, "{options:?}");
+        assert_eq!(restore.report().time, time, "{options:?}");
         self.check_report(restore.report(), &expected);
         let grants = restore.report().grants.clone();
 
-        site.writes_left.set(if site.one_in(3) {
+        // The modes differ only in a bucket that exists, and a plan costs less than a step.
+        let mut effects = expected.effects.clone();
+        let is_any_in_use = expected.buckets.iter().any(|(is_new, ..)| !is_new);
+        for mode in MODES {
+            if is_any_in_use && mode != options.mode {
+                let options = RestoreOptions {
+                    mode,
+                    ..options.clone()
+                };
+                let other = Restore::plan(Cluster(site), &repository, &options, &meter).await;
+                let (_, expected) = expect(&options).unwrap();
+                self.check_report(other.unwrap().report(), &expected);
+                effects.extend(effects_on_items(&expected));
+            }
+        }
+
+        // The continuous backup sees the restore at each of its stages. It waits for one that is
+        // interrupted, because the second plan would go by its newer backups.
+        let may_be_interrupted = site.one_in(3);
+        let _pause = may_be_interrupted.then_some(pause);
+        site.writes_left.set(if may_be_interrupted {
             site.below(12)
         } else {
             usize::MAX
         });
-        let mut effects = expected.effects.clone();
+        if is_same_cluster && self.shipper.is_some() && !may_be_interrupted {
+            effects.push("a restore beside the continuous backup");
+        }
         match restore.apply().await {
             Ok(report) => self.check_report(&report, &expected),
             Err(error) => {
@@ -619,12 +949,9 @@ impl Story {
         let named = grants.iter().map(|grant| grant.split(", ").count());
         assert_eq!(named.sum::<usize>(), given, "{grants:?}");
 
-        for (is_new, counts, _) in &expected.buckets {
+        effects.extend(effects_on_items(&expected));
+        for (is_new, ..) in &expected.buckets {
             let happened = [
-                (counts.added > 0, "an item is added"),
-                (counts.changed > 0, "an item is changed"),
-                (counts.deleted > 0, "an item is deleted"),
-                (counts.kept > 0, "an item is kept"),
                 (name.is_none(), "a restore of everything"),
                 (
                     *is_new && is_same_cluster && options.into.is_none(),
@@ -671,7 +998,7 @@ impl Story {
     fn reader_of(&self, keys: impl Iterator<Item = usize>) -> Repository {
         let lines: Vec<&str> = keys.map(|key| self.keys[key].1.as_str()).collect();
         let keys = (!lines.is_empty()).then(|| private_keys(&lines.join("\n")));
-        slow(&self.store, keys, None)
+        self.place.open(keys, None)
     }
 
     /// The oldest first.
@@ -680,17 +1007,33 @@ impl Story {
         manifests.reverse();
         manifests
     }
+}
 
-    /// The version of each object but the mark of a fork.
-    async fn objects(&self) -> BTreeMap<String, Option<String>> {
-        let versions = self
-            .store
-            .list(None)
-            .map_ok(|it| (it.location.to_string(), it.e_tag));
-        let mut objects: BTreeMap<_, _> = versions.try_collect().await.unwrap();
-        objects.remove("fork");
-        objects
-    }
+/// Claims the repository as a node does before it ships.
+async fn claim(
+    site: &Site,
+    repository: &Repository,
+    options: &BackupOptions,
+) -> Result<(), BackupError> {
+    let node = Some(site.service.node);
+    let claimed = history::claim(Cluster(site), site.id, repository, node, options.rights());
+    claimed.await.map(drop)
+}
+
+fn effects_on_items(outcome: &Outcome) -> impl Iterator<Item = &'static str> {
+    let happened = outcome.buckets.iter().flat_map(|(_, counts, _)| {
+        [
+            (counts.added, "an item is added"),
+            (counts.changed, "an item is changed"),
+            (counts.deleted, "an item is deleted"),
+            (counts.kept, "an item is kept"),
+        ]
+    });
+    happened.filter_map(|(count, effect)| (count > 0).then_some(effect))
+}
+
+fn is_same_day(first: &Point, second: &Point) -> bool {
+    first.manifest.day() == second.manifest.day()
 }
 
 /// A site that keeps the items which a restore plans to write.

@@ -1,7 +1,8 @@
-//! A real engine in memory, with the clients and the operator that change it.
+//! Real engines in memory, with the clients and the operator that change them.
 
+use super::circumstances::{Bulk, CROWDED, Circumstances};
 use super::state::{Bucket, Items, Key, Rights, State, unexpired};
-use crate::cluster::request::{Description, Request};
+use crate::cluster::request::{Description, ItemsPage, ListedPartition, Request};
 use crate::record::{decode, encode};
 use crate::repository::names::RunId;
 use crate::{BackupError, BackupRequest, BackupService, BackupTime, ClusterAccess};
@@ -10,38 +11,48 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::num::NonZeroU64;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::sleep;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{BucketId, ClusterId, ItemKey, Partition, PartitionKey, SortKey};
+use troupe_base::limits::PAGE_BYTES_MAX;
 use troupe_causality::{Context, Expiry, Item, Value};
 use troupe_control::{
     Command, CorsRule, ImportChange, Imported, KeyId, LimitChanges, Limits, Permissions, Prefixes,
     Quotas,
 };
+use troupe_quorum::index::IndexEntry;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageLimits, Selection};
+use troupe_replication::Replicas;
 use troupe_shard::ItemWrite;
 use troupe_store::range::KeyRange;
+use troupe_test_engines::{Cluster, Node, until};
 
-pub(super) const NAMES: [&str; 4] = ["jobs", "mail", "notes", "post"];
-
-/// Some are prefixes of others. The last but one gets many items, so that it is split.
-pub(super) const PARTITIONS: [&str; 5] = ["a", "ab", "abc", "b", "ba"];
+/// The first one gets the bulk.
+pub(super) const NAMES: [&str; 6] = ["jobs", "mail", "notes", "post", "queue", "rooms"];
 
 pub(super) const HOUR_MS: u64 = 3_600_000;
 
 pub(super) struct Site {
+    circumstances: Rc<Circumstances>,
+    cluster: Cluster,
+    /// The node that the operator calls.
     pub(super) service: BackupService,
     /// All engines in memory have one id, so the site answers with this one.
     pub(super) id: ClusterId,
-    /// For so many rounds of a backup, the site changes before each.
-    pub(super) busy_rounds: Cell<u32>,
-    /// While it is backed up, its state at each time that a backup may get. That changes only
-    /// between rounds.
-    pub(super) states: RefCell<Option<BTreeMap<BackupTime, State>>>,
+    /// So many more times, the site changes between two steps of a single backup.
+    pub(super) busy_steps: Cell<u32>,
+    /// Its state at each time that a backup may have got. That changes only between rounds.
+    pub(super) states: RefCell<BTreeMap<BackupTime, Rc<State>>>,
+    /// The last of those, unless the site has changed since.
+    last_state: RefCell<Option<Rc<State>>>,
+    turns: watch::Sender<Turns>,
     /// It refuses the request that writes after so many.
     pub(super) writes_left: Cell<usize>,
     /// The notes that it has taken.
@@ -53,26 +64,81 @@ pub(super) struct Site {
     rng: RefCell<StdRng>,
 }
 
+/// The continuous backup takes turns with those who change the site, so that the model knows the
+/// one state which each backup must hold. Its scans go on all the time.
+#[derive(Default)]
+struct Turns {
+    is_in_round: bool,
+    pauses: usize,
+}
+
+/// While it exists, the continuous backup is between two rounds.
+pub(super) struct Pause(watch::Sender<Turns>);
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        self.0.send_modify(|turns| turns.pauses -= 1);
+    }
+}
+
 impl Site {
-    pub(super) async fn start(seed: u64) -> Site {
-        let cluster = troupe_test_engines::Cluster::start(1, 1).await;
-        let node = &cluster.nodes[0];
+    pub(super) async fn start(seed: u64, nodes: u8, circumstances: &Rc<Circumstances>) -> Rc<Site> {
+        let cluster = Cluster::start(nodes, nodes).await;
         let mut rng = StdRng::seed_from_u64(seed);
-        Site {
-            service: BackupService {
-                node: node.id,
-                replicas: node.replicas.clone(),
-                control: node.control.clone(),
-            },
+        Rc::new(Site {
+            circumstances: Rc::clone(circumstances),
+            service: service_of(&cluster.nodes[0]),
+            cluster,
             id: ClusterId(rng.random()),
-            busy_rounds: Cell::new(0),
+            busy_steps: Cell::new(0),
             states: RefCell::default(),
+            last_state: RefCell::default(),
+            turns: watch::Sender::default(),
             writes_left: Cell::new(usize::MAX),
             notes: RefCell::default(),
             notes_of_copy: RefCell::default(),
             denials: RefCell::default(),
             rng: rng.into(),
-        }
+        })
+    }
+
+    pub(super) fn some_node(&self) -> BackupService {
+        service_of(&self.cluster.nodes[self.below(self.cluster.nodes.len())])
+    }
+
+    pub(super) async fn begin_round(&self) {
+        self.end_round();
+        let mut turns = self.turns.subscribe();
+        turns.wait_for(|turns| turns.pauses == 0).await.unwrap();
+        self.turns.send_modify(|turns| turns.is_in_round = true);
+    }
+
+    pub(super) fn end_round(&self) {
+        self.turns.send_modify(|turns| turns.is_in_round = false);
+    }
+
+    pub(super) async fn pause(&self) -> Pause {
+        self.turns.send_modify(|turns| turns.pauses += 1);
+        let pause = Pause(self.turns.clone());
+        let mut turns = self.turns.subscribe();
+        turns.wait_for(|turns| !turns.is_in_round).await.unwrap();
+        pause
+    }
+
+    pub(super) async fn pause_for_a_change(&self) -> Pause {
+        let pause = self.pause().await;
+        self.last_state.take();
+        pause
+    }
+
+    /// After a jump of the clocks, waits until the nodes have heard of it from each other.
+    pub(super) async fn agree_on_the_time(&self) {
+        let knows_it = |node: &Node| {
+            let time = node.replicas.time().now();
+            let is_recent = time.earliest.0 + 1000 > wall_now().0;
+            is_recent && time.latest.is_ok() && node.control.is_current()
+        };
+        until(|| self.cluster.nodes.iter().all(knows_it)).await;
     }
 
     pub(super) fn below(&self, bound: usize) -> usize {
@@ -89,7 +155,7 @@ impl Site {
 
     /// Gives it buckets and keys, with some of everything.
     pub(super) async fn populate(&self) {
-        for name in &NAMES[..2] {
+        for name in &NAMES[..self.circumstances.buckets] {
             self.create_bucket(name).await;
         }
         for _ in 0..40 {
@@ -98,16 +164,42 @@ impl Site {
         for _ in 0..8 {
             self.change_items().await;
         }
+        self.change_bulk(1).await;
     }
 
     pub(super) async fn change(&self) {
+        let _pause = self.pause_for_a_change().await;
+
+        // No background work repairs a replica that has missed writes.
+        let nodes = self.cluster.nodes.len();
+        let absent = (nodes > 1 && self.one_in(2)).then(|| 1 + self.below(nodes - 1));
+        absent.inspect(|at| self.cluster.sever(*at));
         self.change_items().await;
+        let stride = self.one_in(3).then(|| self.pick(&[1, 7, 100]));
+        self.change_bulk(stride.unwrap_or(usize::MAX)).await;
+        absent.inspect(|at| self.cluster.reconnect(*at));
+
+        // The bulk would leave with its bucket's name.
+        let may_delete = self.circumstances.bulk.is_none();
         for _ in 0..self.below(8) {
-            self.change_settings(true).await;
+            self.change_settings(may_delete).await;
         }
     }
 
+    /// Writes an item that has this value, into a bucket that it may have to create.
+    pub(super) async fn write_text(&self, text: &str) {
+        let _pause = self.pause_for_a_change().await;
+        if self.some_bucket().is_none() {
+            self.create_bucket(NAMES[0]).await;
+        }
+        let key = PartitionKey::new(&self.circumstances.partitions[0]).unwrap();
+        let partition = Partition::new(self.some_bucket().unwrap(), key);
+        let value = Value::Bytes(text.as_bytes().to_vec().into());
+        self.write(partition, 0, value, false).await;
+    }
+
     pub(super) async fn delete_bucket(&self, id: BucketId) {
+        let _pause = self.pause_for_a_change().await;
         self.order(Command::DeleteBucket { id, closed: None }).await;
     }
 
@@ -129,6 +221,7 @@ impl Site {
 
     /// A random denial seldom meets a right that a backup has too.
     pub(super) async fn deny_a_held_right(&self) {
+        let _pause = self.pause_for_a_change().await;
         let control = self.service.control.snapshot().clone();
         let keys = control.keys().into_iter();
         let grants: Vec<_> = keys
@@ -177,7 +270,7 @@ impl Site {
         let all = (0..).map(|number| format!("key-{number:04}").parse::<KeyId>().unwrap());
         let keys: Vec<KeyId> = all
             .filter(|key| !control.deleted_keys.contains(key))
-            .take(3)
+            .take(self.circumstances.keys)
             .collect();
         let key = self.pick(&keys);
         let secret = format!("the-secret-of-{key}").parse().unwrap();
@@ -188,14 +281,16 @@ impl Site {
         };
         let number = || (!self.one_in(3)).then(|| 1_000_000_000 + self.below(100) as u64);
         let limit = || number().and_then(NonZeroU64::new);
-        let expires_ms = number().map(|number| number * 2000);
+        // Some keys have expired long ago.
+        let expires_ms = number().map(|number| number * self.pick(&[1, 2000, 2000]));
         let may_create_buckets = self.one_in(2);
         let import = |change| Command::Import {
             revision: control.import_revision,
             changes: vec![change],
         };
 
-        let command = match self.below(if may_delete { 24 } else { 18 }) {
+        let bucket = control.bucket(id).unwrap();
+        let command = match self.below(if may_delete { 26 } else { 18 }) {
             0..7 if control.key_by_id(key).is_none() => Command::CreateKey {
                 id: key,
                 secret,
@@ -209,7 +304,7 @@ impl Site {
                 },
             },
             0..7 => {
-                let prefix = PartitionKey::new(self.pick(&PARTITIONS)).ok();
+                let prefix = PartitionKey::new(&self.pick(&self.circumstances.partitions)).ok();
                 let prefix = prefix.filter(|_| !permissions.owner && !self.one_in(4));
                 Command::AllowWithin {
                     key,
@@ -236,17 +331,10 @@ impl Site {
                     items_max: number(),
                 },
             },
-            11 => {
-                let rule = CorsRule {
-                    allowed_origins: vec![format!("https://{name}.example")],
-                    allowed_methods: vec!["GET".to_owned()],
-                    ..CorsRule::default()
-                };
-                Command::SetCorsRules {
-                    id,
-                    rules: vec![rule],
-                }
-            }
+            11 => Command::SetCorsRules {
+                id,
+                rules: (0..self.below(4)).map(|_| self.some_cors_rule()).collect(),
+            },
             12 | 13 => Command::AddLocalAlias { id, key, alias },
             14 => Command::AddGlobalAlias { id, alias },
             15 if self.one_in(3) => import(ImportChange::Bucket(id)),
@@ -259,64 +347,136 @@ impl Site {
             }),
             17..20 => return self.deny(id, key, permissions).await,
             20 => Command::DeleteKey { id: key },
-            21 if control.bucket(id).unwrap().global_aliases.len() > 1 => {
-                let alias = self.pick(&control.bucket(id).unwrap().global_aliases);
+            // A bucket may be left with local names only.
+            21 | 22 if !bucket.global_aliases.is_empty() => {
+                let alias = self.pick(&bucket.global_aliases);
                 Command::RemoveGlobalAlias { id, alias }
             }
-            22 if self.one_in(2) => Command::DeleteBucket { id, closed: None },
+            23 if !bucket.local_aliases.is_empty() => {
+                let (key, alias) = self.pick(&bucket.local_aliases);
+                Command::RemoveLocalAlias { id, key, alias }
+            }
+            24 if self.one_in(2) => Command::DeleteBucket { id, closed: None },
             _ => return self.create_bucket(name).await,
         };
         self.order(command).await;
+    }
+
+    fn some_cors_rule(&self) -> CorsRule {
+        let some = |choices: &[&str], least: usize| {
+            let chosen = &choices[..least + self.below(choices.len() + 1 - least)];
+            chosen.iter().map(ToString::to_string).collect()
+        };
+        CorsRule {
+            id: self.one_in(2).then(|| self.pick(&NAMES).to_owned()),
+            allowed_origins: some(&["https://app.example", "https://*.example"], 1),
+            allowed_methods: some(&["GET", "PUT", "POST"], 1),
+            allowed_headers: some(&["authorization", "x-amz-*"], 0),
+            expose_headers: some(&["etag", "date"], 0),
+            max_age_seconds: self.pick(&[None, Some(0), Some(600)]),
+        }
     }
 
     async fn change_items(&self) {
         let Some(bucket) = self.some_bucket() else {
             return;
         };
-        let replicas = &self.service.replicas;
+        let partitions = &self.circumstances.partitions;
         for _ in 0..=self.below(12) {
-            let name = if self.one_in(3) {
-                "b"
+            let place = if self.one_in(3) {
+                CROWDED
             } else {
-                self.pick(&PARTITIONS)
+                self.below(partitions.len())
             };
-            let partition = Partition::new(bucket, PartitionKey::new(name).unwrap());
-            let number = self.below(if name == "b" { 12 } else { 3 });
-            let sort_key = SortKey::new(&format!("s{number}")).unwrap();
+            let key = PartitionKey::new(&partitions[place]).unwrap();
+            let partition = Partition::new(bucket, key);
+            let number = self.below(if place == CROWDED { 12 } else { 3 });
 
-            // Values expire while the clock jumps, and have no siblings.
-            let may_expire = number == 0;
-            let expires_ms = (wall_now().0 / HOUR_MS + 1 + self.below(20) as u64) * HOUR_MS - 1000;
-            let bytes = vec![self.below(256) as u8; self.pick(&[0, 3, 200])];
-            let value = match self.one_in(4) {
+            // A write without a token leaves a sibling, which may equal another one.
+            let siblings_max = self.circumstances.siblings_max;
+            let blind_writes = self.pick(&[0, 0, 0, 0, 0, 0, 1, 1, 1, siblings_max]);
+            for _ in 0..blind_writes.max(1) {
+                let value = self.some_value(self.pick(&[0, 3, 3, 200]));
+                self.write(partition.clone(), number, value, blind_writes > 0)
+                    .await;
+            }
+        }
+    }
+
+    /// Writes or deletes one in `stride` of the items of the bulk, and one that sorts behind them.
+    async fn change_bulk(&self, stride: usize) {
+        let control = self.service.control.snapshot().clone();
+        let bucket = control.resolve_global(NAMES[0]);
+        let Some((bulk, bucket)) = self.circumstances.bulk.zip(bucket) else {
+            return;
+        };
+
+        let crowded = &self.circumstances.partitions[CROWDED];
+        let (Bulk::Items(count) | Bulk::Partitions(count) | Bulk::LargeValues(count)) = bulk;
+        let behind = 9900 + self.below(100);
+        for number in (0..count).rev().step_by(stride).chain([behind]) {
+            let (key, bytes) = match bulk {
+                Bulk::Items(_) => (crowded.clone(), 3),
+                Bulk::Partitions(_) => (format!("{crowded}{number:0200}"), 3),
+                Bulk::LargeValues(_) => (crowded.clone(), PAGE_BYTES_MAX + self.below(1000)),
+            };
+            let value = match self.one_in(40) {
                 true => Value::Tombstone,
-                false => Value::until(
-                    bytes.into(),
-                    Expiry::at_ms(expires_ms).filter(|_| may_expire),
-                ),
+                false => Value::Bytes(vec![self.below(4) as u8; bytes].into()),
             };
+            let partition = Partition::new(bucket.id, PartitionKey::new(&key).unwrap());
+            self.write(partition, number, value, false).await;
+        }
+    }
 
+    fn some_value(&self, bytes: usize) -> Value<'static> {
+        if self.one_in(4) {
+            return Value::Tombstone;
+        }
+        // The clock jumps to full hours, so no value expires during a step.
+        let hour = wall_now().0 / HOUR_MS + 2 + self.below(20) as u64;
+        let expiry = Expiry::at_ms(hour * HOUR_MS + HOUR_MS / 2).filter(|_| self.one_in(3));
+        // Values may differ only in their last byte, or in their expiry.
+        let mut value = vec![0; bytes];
+        if let Some(last) = value.last_mut() {
+            *last = self.below(24) as u8 % self.pick(&[2, 24]);
+        }
+        Value::until(value.into(), expiry)
+    }
+
+    async fn write(
+        &self,
+        partition: Partition,
+        number: usize,
+        value: Value<'static>,
+        is_blind: bool,
+    ) {
+        let replicas = &self.service.replicas;
+        let sort_key = format!("{}{number}", self.circumstances.sort_prefix);
+        let sort_key = SortKey::new(&sort_key).unwrap();
+
+        let mut context = Context::default();
+        if !is_blind {
             let key = ItemKey {
                 partition: partition.hash,
                 sort_key: sort_key.clone(),
             };
             let context_of = |item: &Item<'_>| item.token_context();
             let seen = replicas.read_item(&partition, &key, usize::MAX, context_of);
-            let seen = seen.await.unwrap().0;
-            let is_blind = !may_expire && self.one_in(5);
-            let context = if is_blind { Context::default() } else { seen };
-            let shard = partition.shard();
-            let writes = Arc::new(vec![ItemWrite {
-                partition,
-                sort_key,
-                context,
-                value,
-            }]);
-            replicas
-                .write(&replicas.layout(), shard, writes)
-                .await
-                .unwrap();
+            context = seen.await.unwrap().0;
         }
+
+        let shard = partition.shard();
+        let writes = Arc::new(vec![ItemWrite {
+            partition,
+            sort_key,
+            context,
+            value,
+        }]);
+        replicas
+            .write(&replicas.layout(), shard, writes)
+            .await
+            .unwrap();
     }
 
     /// Reads it without any code of backups. Only revocations from `since` on sign a key out.
@@ -377,95 +537,151 @@ impl Site {
                 cors_rules: bucket.cors_rules.clone(),
                 is_imported: control.imported.contains(&Imported::Bucket(id)),
                 origin: origin.map(|origin| origin.backup.bucket),
-                items: self.items(id).await,
+                items: items(&self.service.replicas, id).await,
             };
             state.buckets.insert(id, plain);
         }
         state
     }
 
-    async fn items(&self, bucket: BucketId) -> Items {
-        let mut items = Items::new();
-        for name in PARTITIONS {
-            let partition = Partition::new(bucket, PartitionKey::new(name).unwrap());
-            let mut reader = ItemsReader::new(
-                Selection::Range(KeyRange::all()),
-                ItemFilter::default(),
-                None,
-            );
-            let emit = &mut |key: &str, item: &Item<'_>| {
-                let plain =
-                    |it: &Value<'_>| Some((it.bytes()?.to_vec(), it.expiry().map(Expiry::unix_ms)));
-                let mut values: Vec<_> = item.values().into_iter().map(plain).collect();
-                values.sort();
-                items.insert((name.to_owned(), key.to_owned()), values);
-            };
-            let read = self.service.replicas.read_page(
-                &partition,
-                &mut reader,
-                PageLimits::default(),
-                emit,
-            );
-            assert!(read.await.unwrap() != ReadProgress::More);
+    /// Lets the node of `service` answer, unless the answer gets lost.
+    pub(super) async fn serve(
+        &self,
+        service: &BackupService,
+        request: &BackupRequest,
+    ) -> Result<Vec<u8>, BackupError> {
+        sleep(Duration::from_millis(1)).await;
+        let answer = service.call(request).await?;
+        let answer = self.review(&request.0, answer).await;
+
+        // It goes by the time, since the order of concurrent requests varies with a folder's speed.
+        let mut hasher = DefaultHasher::new();
+        (self.id.0, wall_now()).hash(&mut hasher);
+        let lost_one_in = self.circumstances.lost_one_in.into();
+        // A write that is repeated would count its items as unchanged.
+        if hasher.finish().is_multiple_of(lost_one_in)
+            && !matches!(request.0, Request::Write { .. })
+        {
+            return Err(BackupError::Unavailable("the answer was lost".to_owned()));
         }
-        unexpired(items)
+        Ok(answer)
     }
 
-    async fn answer(&self, request: &BackupRequest) -> Result<Vec<u8>, BackupError> {
-        if request.is_write() {
-            let left = self.writes_left.get().checked_sub(1);
-            self.writes_left
-                .set(left.ok_or(BackupError::Refused("interrupted".to_owned()))?);
-        }
-        if matches!(request.0, Request::Describe { .. }) && self.busy_rounds.get() > 0 {
-            self.busy_rounds.set(self.busy_rounds.get() - 1);
-            self.change().await;
-        }
-
-        let answer = self.service.call(request).await?;
-        match &request.0 {
-            Request::Describe { .. } => {
-                return Ok(encode(&Description {
-                    cluster: self.id,
-                    ..decode(&answer).unwrap()
-                }));
+    /// Learns what the model needs from an answer, and adapts it to the circumstances.
+    async fn review(&self, request: &Request, answer: Vec<u8>) -> Vec<u8> {
+        let answer_max = self.circumstances.answer_max;
+        match request {
+            Request::Describe { .. } => encode(&Description {
+                cluster: self.id,
+                ..decode(&answer).unwrap()
+            }),
+            Request::Partitions { .. } if answer_max < usize::MAX => {
+                let mut listed: Vec<ListedPartition> = decode(&answer).unwrap();
+                listed.truncate(answer_max);
+                encode(&listed)
             }
-            Request::Now if self.states.borrow().is_some() => {
-                let time = BackupTime(decode::<u64>(&answer).unwrap() + 1);
-                let state = self.state(time).await;
-                let mut states = self.states.borrow_mut();
-                states.as_mut().unwrap().insert(time, state);
+            Request::Items { .. } if answer_max < usize::MAX => {
+                let mut pages: Vec<ItemsPage> = decode(&answer).unwrap();
+                pages.truncate(answer_max);
+                for page in &mut pages {
+                    page.is_last &= page.items.len() <= answer_max;
+                    page.items.truncate(answer_max);
+                }
+                encode(&pages)
             }
-            Request::Note { run, number } => _ = self.notes.borrow_mut().insert(*run, *number),
+            Request::Note { run, number } => {
+                self.notes.borrow_mut().insert(*run, *number);
+                answer
+            }
             Request::Noted(run) => {
                 let noted = |notes: &BTreeMap<RunId, u64>| {
                     encode(&Some(notes.get(run).copied().unwrap_or(0)))
                 };
                 assert_eq!(answer, noted(&self.notes.borrow()));
-                return Ok(self.notes_of_copy.borrow().as_ref().map_or(answer, noted));
+                self.notes_of_copy.borrow().as_ref().map_or(answer, noted)
             }
-            _ => {}
+            Request::Now => {
+                let time = BackupTime(decode::<u64>(&answer).unwrap() + 1);
+                let known = self.last_state.borrow().clone();
+                let state = match known {
+                    Some(state) => state,
+                    None => Rc::new(self.state(time).await),
+                };
+                self.last_state.replace(Some(Rc::clone(&state)));
+                self.states.borrow_mut().insert(time, state);
+                answer
+            }
+            _ => answer,
         }
-        Ok(answer)
     }
 }
 
+/// The operator's commands.
 impl ClusterAccess for Site {
     fn call<'a>(
         &'a self,
         request: &'a BackupRequest,
     ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
         Box::pin(async move {
-            sleep(Duration::from_millis(1)).await;
-            let answer = self.answer(request).await?;
-
-            // A write that is repeated would count its items as unchanged.
-            if !matches!(request.0, Request::Write { .. }) && self.one_in(40) {
-                return Err(BackupError::Unavailable("the answer was lost".to_owned()));
+            // A backup describes the cluster before it reads, and takes a note after.
+            let is_note = matches!(request.0, Request::Note { .. });
+            let is_between_steps = is_note || matches!(request.0, Request::Describe { .. });
+            if is_between_steps && self.busy_steps.get() > 0 {
+                self.busy_steps.set(self.busy_steps.get() - 1);
+                self.change().await;
+                if is_note {
+                    // The continuous backup may overtake this one.
+                    sleep(Duration::from_secs(self.pick(&[0, 3, 7, 7]))).await;
+                }
             }
-            Ok(answer)
+
+            let mut pause = None;
+            if request.is_write() {
+                let left = self.writes_left.get().checked_sub(1);
+                self.writes_left
+                    .set(left.ok_or(BackupError::Refused("interrupted".to_owned()))?);
+                pause = Some(self.pause_for_a_change().await);
+            }
+            let answer = self.serve(&self.service, request).await;
+            drop(pause);
+            answer
         })
     }
+}
+
+fn service_of(node: &Node) -> BackupService {
+    BackupService {
+        node: node.id,
+        replicas: node.replicas.clone(),
+        control: node.control.clone(),
+    }
+}
+
+async fn items(replicas: &Replicas, bucket: BucketId) -> Items {
+    let mut items = Items::new();
+    let mut index = replicas.index(bucket, KeyRange::all(), None);
+    while let IndexEntry::Partition(name, ..) = index.next().await.unwrap() {
+        let partition = Partition::new(bucket, PartitionKey::new(&name).unwrap());
+        let mut reader = ItemsReader::new(
+            Selection::Range(KeyRange::all()),
+            ItemFilter::default(),
+            None,
+        );
+        let emit = &mut |key: &str, item: &Item<'_>| {
+            let plain =
+                |it: &Value<'_>| Some((it.bytes()?.to_vec(), it.expiry().map(Expiry::unix_ms)));
+            let mut values: Vec<_> = item.values().into_iter().map(plain).collect();
+            values.sort();
+            items.insert((name.clone(), key.to_owned()), values);
+        };
+
+        let mut progress = ReadProgress::More;
+        while progress == ReadProgress::More {
+            let read = replicas.read_page(&partition, &mut reader, PageLimits::default(), emit);
+            progress = read.await.unwrap();
+        }
+    }
+    unexpired(items)
 }
 
 fn rights(key: KeyId, (permissions, prefixes): &(Permissions, Prefixes)) -> Rights {

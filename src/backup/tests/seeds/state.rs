@@ -2,8 +2,12 @@
 //! `docs/reference/backups.md`, and shares with the product only the choice of new ids.
 
 use crate::catalog::BucketEntry;
+use crate::limits::LISTED_ITEMS_MAX;
+use crate::repository::names::Manifest;
 use crate::{BackupTime, PartitionFilter, RestoreCounts, RestoreMode, RestoreOptions};
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+use std::rc::Rc;
 use troupe_base::ids::BucketId;
 use troupe_control::{CorsRule, Limits, Quotas};
 
@@ -54,9 +58,8 @@ pub(super) struct Key {
 /// A backup that is listed.
 #[derive(Clone)]
 pub(super) struct Point {
-    pub(super) time: BackupTime,
-    pub(super) run: u64,
-    pub(super) state: State,
+    pub(super) manifest: Manifest,
+    pub(super) state: Rc<State>,
     /// The buckets whose items it holds.
     pub(super) held: BTreeSet<BucketId>,
     pub(super) is_whole: bool,
@@ -100,30 +103,47 @@ impl Bucket {
 pub(super) fn unexpired(mut items: Items) -> Items {
     let now_ms = BackupTime::now().0;
     let lasts = |(_, expiry): &(Vec<u8>, Option<u64>)| expiry.is_none_or(|ms| ms > now_ms);
-    items.retain(|_, values| values.iter().flatten().any(lasts));
+    items.retain(|_, values| {
+        values.retain(|value| value.as_ref().is_none_or(lasts));
+        values.iter().any(Option::is_some)
+    });
     items
 }
 
-/// The place of the backup that a restore of `bucket` takes, and the bucket's id in it.
+/// The place of the backup that a restore of `bucket` takes, and the bucket's id in it. The error
+/// is a part of the refusal's text.
 pub(super) fn choose(
     points: &[Point],
     at: BackupTime,
     bucket: Option<&str>,
     present: &State,
-) -> Option<(usize, Option<BucketId>)> {
-    let candidates = points.iter().enumerate().rev();
-    for (place, point) in candidates.filter(|(_, point)| point.time <= at) {
+    is_authentic: impl Fn(&Point) -> bool,
+) -> Result<(usize, Option<BucketId>), String> {
+    let mut candidates: Vec<_> = points.iter().enumerate().collect();
+    candidates.retain(|(_, point)| point.manifest.time <= at);
+    candidates.sort_by_key(|(_, point)| point.manifest.time == at);
+
+    for (place, point) in candidates.into_iter().rev() {
+        if !is_authentic(point) {
+            return Err("is not authentic".to_owned());
+        }
         let held = |id: Option<BucketId>| id.filter(|id| point.held.contains(id));
         let id =
             bucket.and_then(|name| held(point.state.named(name)).or(held(present.named(name))));
-        if id.is_some() || (point.is_whole && bucket.is_none()) {
-            return Some((place, id));
-        }
-        if point.is_whole {
-            return None;
+        match bucket {
+            _ if id.is_some() => return Ok((place, id)),
+            _ if !point.is_whole => {}
+            None => return Ok((place, None)),
+            Some(name) => {
+                let time = point.manifest.time;
+                return Err(format!("the backup of {time} has no bucket `{name}`"));
+            }
         }
     }
-    None
+    Err(match bucket {
+        Some(name) => format!("has no backup of the bucket `{name}`"),
+        None => "has no backup of the whole cluster".to_owned(),
+    })
 }
 
 /// The restore of the first of `points`, which the others follow.
@@ -263,6 +283,16 @@ impl Restoration<'_> {
                 key.expires_ms = earlier(key.expires_ms, last.expires_ms);
                 key.may_create_buckets &= last.may_create_buckets;
                 key.is_imported |= last.is_imported;
+
+                let limits = each_limit(key.limits, last.limits, |then, last| match (then, last) {
+                    (Some(then), Some(last)) => Some(then.min(last)),
+                    _ => then.or(last),
+                });
+                if limits != key.limits && !self.is_same_cluster {
+                    key.limits = limits;
+                    outcome.warnings.push(format!("{id} got lower limits"));
+                    outcome.effects.push("a key stays throttled");
+                }
             }
         }
 
@@ -318,12 +348,7 @@ impl Restoration<'_> {
 
             let present = outcome.state.keys.get_mut(&id);
             if let Some(present) = present.filter(|_| !self.is_same_cluster) {
-                let own = present.limits;
-                present.limits = Limits {
-                    requests_per_second: own.requests_per_second.or(key.limits.requests_per_second),
-                    bytes_per_second: own.bytes_per_second.or(key.limits.bytes_per_second),
-                    stored_bytes: own.stored_bytes.or(key.limits.stored_bytes),
-                };
+                present.limits = each_limit(present.limits, key.limits, Option::or);
                 if earlier(present.expires_ms, key.expires_ms) != present.expires_ms {
                     present.expires_ms = key.expires_ms;
                     outcome.warnings.push(format!("{id} gets its expiration"));
@@ -343,7 +368,18 @@ impl Restoration<'_> {
         let id = part.existing.unwrap_or_else(unused);
         let mut bucket = outcome.state.buckets.remove(&id).unwrap_or_default();
 
-        let (counts, listed) = self.restore_items(&part.settings.items, &mut bucket.items);
+        let wanted = unexpired(part.settings.items.clone());
+        let differs_in_a_sibling = |(key, values): (_, &Vec<_>)| {
+            let present = bucket.items.get(key);
+            present.is_some_and(|it| it != values && it.iter().any(|it| values.contains(it)))
+        };
+        if wanted.iter().any(differs_in_a_sibling) {
+            outcome
+                .effects
+                .push("an item differs only in some siblings");
+        }
+
+        let (counts, listed) = self.restore_items(&wanted, &mut bucket.items);
         let is_in_place = self.is_same_cluster && id == part.source;
         let is_complete = self.options.partitions == PartitionFilter::All && counts.kept == 0;
         if self.points[0].has_history && is_complete && !is_in_place {
@@ -363,10 +399,9 @@ impl Restoration<'_> {
 
     fn restore_items(
         &self,
-        backup: &Items,
+        wanted: &Items,
         items: &mut Items,
     ) -> (RestoreCounts, Vec<[String; 3]>) {
-        let wanted = unexpired(backup.clone());
         let mode = self.options.mode;
         let mut keys: BTreeSet<_> = wanted.keys().chain(items.keys()).cloned().collect();
         keys.retain(|(partition, _)| match &self.options.partitions {
@@ -393,6 +428,7 @@ impl Restoration<'_> {
                 listed.push([key.0, key.1, action.to_owned()]);
             }
         }
+        listed.truncate(LISTED_ITEMS_MAX);
         (counts, listed)
     }
 
@@ -455,6 +491,18 @@ fn shared(first: &Rights, second: &Rights) -> Rights {
         };
     }
     shared
+}
+
+fn each_limit(
+    first: Limits,
+    second: Limits,
+    combine: fn(Option<NonZeroU64>, Option<NonZeroU64>) -> Option<NonZeroU64>,
+) -> Limits {
+    Limits {
+        requests_per_second: combine(first.requests_per_second, second.requests_per_second),
+        bytes_per_second: combine(first.bytes_per_second, second.bytes_per_second),
+        stored_bytes: combine(first.stored_bytes, second.stored_bytes),
+    }
 }
 
 /// `None` is never.
