@@ -151,6 +151,15 @@ impl Requester {
         &self,
         control: &'c ControlSnapshot,
     ) -> Result<&'c AccessKey, ApiError> {
+        self.live_key_in(control, None)
+    }
+
+    /// Like [`Requester::live_key`]. `granted` is the bucket to which the request was admitted.
+    fn live_key_in<'c>(
+        &self,
+        control: &'c ControlSnapshot,
+        granted: Option<BucketId>,
+    ) -> Result<&'c AccessKey, ApiError> {
         let key = control
             .key_by_id(self.key)
             .ok_or(SigV4Error::AccessDenied)?;
@@ -189,7 +198,7 @@ impl Requester {
         match &self.policy {
             Some(policy) if policy.is_expired(now) => Err(ApiError::ExpiredToken),
             Some(policy) if policy.is_issued_ahead(now) => Err(ApiError::IssuedAhead),
-            Some(policy) if self.is_revoked(control, key, policy, now)? => {
+            Some(policy) if self.is_revoked(control, key, policy, granted, now)? => {
                 Err(ApiError::RevokedToken)
             }
             Some(_) | None => Ok(key),
@@ -201,6 +210,7 @@ impl Requester {
         control: &ControlSnapshot,
         key: &AccessKey,
         policy: &Policy,
+        granted: Option<BucketId>,
         now: WallMs,
     ) -> Result<bool, ApiError> {
         // Even new credentials would be refused until the date is stored, so clients should wait.
@@ -210,8 +220,10 @@ impl Requester {
 
         let issued_ms = policy.issued.unwrap_or(0);
         let covers = |one: &Revocation| {
+            // A request that is under way stays with its bucket, even if that has lost the name.
+            let bucket = granted.or_else(|| policy.bucket_id(control, key));
             issued_ms <= control.clock_corrections.revoked_up_to_ms(one.date, now)
-                && one.applies_to(&policy.bucket, policy.bucket_id(control, key))
+                && one.applies_to(&policy.bucket, bucket)
         };
         Ok(Some(issued_ms) <= control.all_revoked_up_to_ms(key, now)
             || self
@@ -361,7 +373,7 @@ impl Grant {
         Grant::on(
             control.bucket(self.bucket()),
             requester,
-            requester.live_key(control)?,
+            requester.live_key_in(control, Some(self.bucket()))?,
             access,
         )
     }
@@ -664,7 +676,7 @@ impl Grant {
             ..
         } = &*self.terms;
         control.with_snapshot(|control| {
-            let key = requester.live_key(control)?;
+            let key = requester.live_key_in(control, Some(*bucket))?;
             let bucket = control.bucket(*bucket);
             let check =
                 |access| self.check_used(&requester.authorise(key, bucket, access)?, access);
