@@ -78,29 +78,6 @@ fn check_revocation(node: &Node, revocation: &Value, policy: &Value) {
 }
 
 #[test]
-fn only_the_key_revokes_and_a_backend_whose_clock_is_ahead_spares_nobody() {
-    let node = Node::dev();
-    for (field, name) in [("prefix", ANN), ("subject", "ann")] {
-        let reader = Tenants::new(&node).restricted(&[READ], "u/");
-        let ann = |issued: u64| delegate(&reader, &json!({ field: name, "issued": issued }));
-        let ahead = now_ms() + 600_000;
-        let body = json!({ field: name, "now": ahead });
-        check_error(
-            &delegate(&reader, &json!({})).revoke(&body),
-            403,
-            "AccessDenied",
-        );
-        ann(ahead).get(OWN, "sk").expect(200);
-
-        reader.revoke(&body).expect(204);
-        reader.revoke(&json!({ field: name })).expect(204);
-        check_error(&ann(ahead).get(OWN, "sk"), 403, "RevokedToken");
-        ann(ahead + 1).get(OWN, "sk").expect(200);
-        check_error(&ann(now_ms() * 1000).get(OWN, "sk"), 403, "ExpiredToken");
-    }
-}
-
-#[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_flood_of_sign_outs_blocks_no_revocation_lifts_none_and_signs_nobody_else_out() {
     const THREADS: usize = 32;

@@ -49,40 +49,6 @@ fn a_subject_grants_nothing_and_its_holder_can_neither_change_it_nor_derive_nor_
     ann.put(OWN, "new", None, "x").expect(204);
 }
 
-#[test]
-fn a_revocation_ends_the_credentials_that_have_its_name_and_no_others() {
-    let node = shared_node();
-    let tenants = Tenants::new(&node);
-    let master = &tenants.master;
-    let policies = [
-        json!({ "prefix": ANN }),
-        json!({ "prefix": ANN, "subject": "bob" }),
-        json!({ "prefix": "u/", "subject": "bob" }),
-        json!({ "prefix": "u/", "subject": "Bob" }),
-        json!({ "prefix": "u/", "subject": ANN }),
-        json!({ "subject": "bob" }),
-        json!({ "subject": "eve" }),
-    ];
-
-    // Each round issues new credentials, which the earlier revocations spare.
-    for (revocation, expected) in [
-        (json!({ "subject": "bob" }), vec![1, 2, 5]),
-        (json!({ "subject": ANN }), vec![4]),
-        (json!({ "prefix": ANN }), vec![0, 1]),
-        (json!({ "prefix": "bob" }), vec![]),
-        (json!({ "allPartitions": true }), vec![5, 6]),
-    ] {
-        let users = policies.clone().map(|mut policy| {
-            policy["issued"] = now_ms().into();
-            delegate(master, &policy)
-        });
-        master.revoke(&revocation).expect(204);
-        let is_ended = |at: &usize| users[*at].get(OWN, "sk").status != 200;
-        let ended: Vec<usize> = (0..users.len()).filter(is_ended).collect();
-        assert_eq!(ended, expected, "{revocation}");
-    }
-}
-
 /// As in CouchDB's CVE-2017-12635, one reader might take the first value and another the last.
 #[test]
 fn a_revocation_with_a_repeated_or_second_name_is_refused_and_ends_nothing() {

@@ -1,7 +1,6 @@
 //! Revocations of temporary credentials, and the limits of keys.
 
 use super::*;
-use crate::ClockCorrections;
 use crate::layout::Incarnation;
 use std::num::NonZeroU64;
 use troupe_base::cluster_time::{ClusterTime, TimeUnknown};
@@ -20,32 +19,6 @@ fn revoked(plane: &Plane) -> [Option<u64>; 2] {
         let key = plane.snapshot.key_by_id(id).unwrap();
         plane.snapshot.all_revoked_up_to_ms(key, plane.now)
     })
-}
-
-#[test]
-fn a_revocation_covers_its_bucket_and_the_heir_to_its_name_also_after_a_later_one() {
-    let heir = BucketId([0x23; 32]);
-    let of = |bucket, name, up_to_ms| Revocation {
-        key: KEY,
-        user: crate::User::AllPartitions,
-        bucket,
-        aliases: [alias(name)].into(),
-        date: ClockCorrections::default().date(up_to_ms),
-    };
-    let mut all = Vec::new();
-    for revocation in [
-        of(BUCKET, "old", 7),
-        of(BUCKET, "new", 5),
-        of(heir, "other", 2),
-    ] {
-        revocation.add_to(&mut all);
-    }
-    let covers = |name, bucket, issued_ms: u64| {
-        all.iter()
-            .any(|one| one.applies_to(name, Some(bucket)) && issued_ms <= one.date.unix_ms)
-    };
-    assert!(covers("any", BUCKET, 7) && covers("old", heir, 7) && covers("any", heir, 2));
-    assert!(!covers("old", BUCKET, 8) && !covers("any", heir, 3));
 }
 
 #[test]

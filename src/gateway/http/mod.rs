@@ -18,6 +18,8 @@ mod rewrites;
 mod route;
 pub mod server;
 pub mod sigv4;
+#[cfg(test)]
+mod tests;
 mod throttle;
 mod words;
 

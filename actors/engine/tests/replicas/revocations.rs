@@ -1,13 +1,14 @@
 //! Users' revocations and the nodes' caches of them, in stories and under seeded faults.
+//! Which credentials they end is tested in `src/gateway/http/tests/revocations/`.
 
 use futures_util::future::{join, join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::cell::RefCell;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use troupe_base::clock::wall_now;
-use troupe_base::ids::{BucketId, PartitionKey};
+use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{CUT_OFF_AFTER_MS, REVOCATION_REFRESH_MS};
 use troupe_control::{ClockCorrections, Command, KeyId, Limits, Revocation, SecretKey, User};
 use troupe_replication::UserRevocations;
@@ -64,35 +65,6 @@ fn is_revoked(request: &UserRevocations, issued_ms: u64) -> Option<bool> {
 }
 
 #[test]
-fn a_revocation_wakes_the_requests_of_its_user_at_every_node_and_no_others() {
-    with_cluster(async |cluster| {
-        // What is revoked, whose requests end, and whose do not.
-        for (revoked, user, spared) in [
-            ("/", "/", ["", "@/"]),
-            ("@ann", "@ann", ["ann", "@bob"]),
-            ("group/", "@bob", ["", "group"]),
-        ] {
-            let requests = join_all((0..NODES).map(|at| begin_request(&cluster, at, user))).await;
-            let woken = join_all(requests.iter().map(UserRevocations::changed));
-            assert!(revoke(&cluster, 1, revoked, 5).await && revoke(&cluster, 2, revoked, 3).await);
-            timeout(Duration::from_secs(1), woken).await.unwrap();
-
-            let later = begin_request(&cluster, 3, user).await;
-            for request in requests.iter().chain([&later]) {
-                assert_eq!(
-                    [5, 6].map(|issued_ms| is_revoked(request, issued_ms)),
-                    [Some(true), Some(false)]
-                );
-            }
-            for other in spared {
-                let request = begin_request(&cluster, 0, other).await;
-                assert_eq!(is_revoked(&request, 0), Some(false), "{other}");
-            }
-        }
-    });
-}
-
-#[test]
 fn a_node_admits_a_subject_only_if_it_knows_the_revocations_of_its_prefix_too() {
     with_cluster(async |cluster| {
         let replicas = &cluster.nodes[3].replicas;
@@ -114,28 +86,6 @@ fn a_node_admits_a_subject_only_if_it_knows_the_revocations_of_its_prefix_too() 
             let request = begin(prefix, subject).await;
             assert_eq!(is_revoked(&request, 5), expected, "{prefix} {subject}");
         }
-    });
-}
-
-#[test]
-fn a_revocation_in_another_bucket_keeps_the_earlier_one() {
-    with_cluster(async |cluster| {
-        // This node has only the stored item to go by.
-        cluster.sever(3);
-        assert!(revoke(&cluster, 0, "", 5).await);
-        let other = Revocation {
-            key: KEY,
-            user: User::AllPartitions,
-            bucket: BucketId([2; 32]),
-            aliases: [].into(),
-            date: ClockCorrections::default().date(3),
-        };
-        let revoked = cluster.nodes[1].replicas.revoke(other, None).await;
-        revoked.expect("all replicas are up");
-        cluster.reconnect(3);
-
-        let request = begin_request(&cluster, 3, "").await;
-        assert_eq!(is_revoked(&request, 5), Some(true));
     });
 }
 

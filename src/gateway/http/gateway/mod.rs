@@ -17,7 +17,7 @@
 
 mod entries;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use super::body::{Body, UnreadBody, announced_length, process};
 use super::error::ApiError;

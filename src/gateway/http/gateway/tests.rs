@@ -30,7 +30,7 @@ use troupe_base::job::Stop;
 use troupe_control::{Command, LimitChanges};
 use troupe_quorum::message::transaction::OperationResult;
 
-fn gateway_of(scene: &Scene) -> Rc<Gateway> {
+pub(crate) fn gateway_of(scene: &Scene) -> Rc<Gateway> {
     Rc::new(Gateway {
         service: scene.service.clone(),
         leaving: Stop::default(),

@@ -319,7 +319,7 @@ impl PeerService for FixedAnswer {
     fn link(&self, _: NodeId, _: bool) {}
 }
 
-fn start_shards(node: NodeId, peers: &Peers) -> (Shards, CommitterHandle) {
+pub(crate) fn start_shards(node: NodeId, peers: &Peers) -> (Shards, CommitterHandle) {
     let store = Arc::new(memory_store(Epoch(node.0[0].into())));
     let arbiter = Arbiter::current();
     let committer = CommitterActor::start_on(

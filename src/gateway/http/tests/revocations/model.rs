@@ -1,0 +1,143 @@
+//! Which temporary credentials a node must refuse, and which it must admit. It follows "Revoke" in
+//! `docs/reference/k2v-api.md` and "Revocations" in `docs/design/time.md`.
+
+use crate::call::Access;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::Instant;
+use troupe_base::ids::BucketId;
+use troupe_control::KeyId;
+
+#[derive(Clone, Debug)]
+pub(super) struct Credentials {
+    pub(super) key: KeyId,
+    /// A global name, a local name or an id.
+    pub(super) bucket: String,
+    /// `None` for all partitions.
+    pub(super) prefix: Option<&'static str>,
+    pub(super) subject: Option<&'static str>,
+    pub(super) issued_ms: Option<u64>,
+    pub(super) rights: &'static [Access],
+}
+
+/// What a call of Revoke names.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Named {
+    AllPartitions,
+    Prefix(&'static str),
+    Subject(&'static str),
+}
+
+/// The credentials that a revocation is about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Scope {
+    User(KeyId, Named, BucketId),
+    /// All of one key, or of every key.
+    Everybody(Option<KeyId>),
+}
+
+#[derive(Debug)]
+pub(super) struct SignOut {
+    pub(super) scope: Scope,
+    /// The names that the bucket had for the key.
+    pub(super) names: BTreeSet<String>,
+    /// It ends the credentials that were issued until then.
+    pub(super) least_ms: u64,
+    /// It spares those that were issued later. This is more only after a clock was set back.
+    pub(super) most_ms: u64,
+    pub(super) is_from_the_future: bool,
+    /// From when each node must obey it.
+    pub(super) binds: Vec<Instant>,
+}
+
+#[derive(Default)]
+pub(super) struct Model {
+    pub(super) buckets: BTreeSet<BucketId>,
+    /// A local name has its key.
+    pub(super) names: BTreeMap<(Option<KeyId>, String), BucketId>,
+    pub(super) sign_outs: Vec<SignOut>,
+}
+
+impl Credentials {
+    /// The two ways to name them in a revocation.
+    pub(super) fn named(&self) -> impl Iterator<Item = Named> + use<> {
+        let prefix = self.prefix.map_or(Named::AllPartitions, Named::Prefix);
+        [prefix].into_iter().chain(self.subject.map(Named::Subject))
+    }
+}
+
+impl SignOut {
+    /// Whether it is about the holder of `credentials`, in whatever bucket.
+    fn is_about(&self, credentials: &Credentials) -> bool {
+        match self.scope {
+            Scope::User(key, named, _) => {
+                key == credentials.key && credentials.named().any(|it| it == named)
+            }
+            Scope::Everybody(key) => key.is_none_or(|key| key == credentials.key),
+        }
+    }
+
+    fn is_in(&self, bucket: Option<BucketId>) -> bool {
+        match self.scope {
+            Scope::User(.., own) => Some(own) == bucket,
+            Scope::Everybody(_) => true,
+        }
+    }
+}
+
+impl Model {
+    /// A key's local name hides a global one.
+    pub(super) fn resolve(&self, key: KeyId, name: &str) -> Option<BucketId> {
+        let named = |owner| self.names.get(&(owner, name.to_owned())).copied();
+        let with_id = || self.buckets.iter().find(|it| it.to_string() == name);
+        named(Some(key)).or(named(None)).or(with_id().copied())
+    }
+
+    /// The bucket's global names, and its local ones of this key.
+    pub(super) fn names_of(&self, key: KeyId, bucket: BucketId) -> BTreeSet<String> {
+        let mut names = self.names.clone();
+        names.retain(|(owner, _), id| *id == bucket && owner.is_none_or(|owner| owner == key));
+        names.into_keys().map(|(_, name)| name).collect()
+    }
+
+    /// The sign-out for which `node` must refuse a request for `bucket` that `began` then.
+    pub(super) fn must_refuse(
+        &self,
+        credentials: &Credentials,
+        bucket: Option<BucketId>,
+        node: usize,
+        began: Instant,
+    ) -> Option<&SignOut> {
+        self.sign_outs
+            .iter()
+            .filter(|it| it.is_about(credentials) && it.binds[node] <= began)
+            .filter(|it| credentials.issued_ms <= Some(it.least_ms))
+            .find(|it| it.is_in(bucket) || it.names.contains(&credentials.bucket))
+    }
+
+    /// A user's sign-outs in one bucket are stored as one, with all names and the latest date.
+    pub(super) fn may_refuse(&self, credentials: &Credentials, bucket: Option<BucketId>) -> bool {
+        let had_the_name = |scope| {
+            let mut same = self.sign_outs.iter().filter(|it| it.scope == scope);
+            same.any(|it| it.names.contains(&credentials.bucket))
+        };
+        self.sign_outs
+            .iter()
+            .filter(|it| it.is_about(credentials) && credentials.issued_ms <= Some(it.most_ms))
+            .any(|it| it.is_in(bucket) || had_the_name(it.scope))
+    }
+
+    /// The sign-outs from the future count as made now. So does an earlier one that is stored with
+    /// one of those, if a backend's fast clock has dated it later than now.
+    pub(super) fn correct_clocks(&mut self, now_ms: u64) {
+        let mut corrected = Vec::new();
+        for sign_out in self.sign_outs.iter_mut().rev() {
+            if sign_out.is_from_the_future {
+                sign_out.least_ms = now_ms;
+                sign_out.most_ms = now_ms;
+                corrected.push(sign_out.scope);
+            } else if corrected.contains(&sign_out.scope) {
+                sign_out.least_ms = sign_out.least_ms.min(now_ms);
+            }
+        }
+    }
+}
