@@ -138,7 +138,7 @@ impl Value<'_> {
     /// Merges another replica's copy of the same dot. The copies differ only if one has expired, or
     /// has had its time to live restarted. The earlier end wins.
     pub(super) fn join(&mut self, theirs: &Value<'_>) {
-        let (Value::Expiring(_, own) | Value::Expired(own)) = self else {
+        let Some(own) = self.written_expiry_mut() else {
             return;
         };
         match theirs {
@@ -181,7 +181,8 @@ impl Item<'_> {
     pub fn restart_future_ttls(&mut self, now: WallMs) -> bool {
         let mut has_changed = false;
         for (_, value) in self.siblings_mut() {
-            if let Value::Expiring(_, expiry) = value
+            if value.bytes().is_some()
+                && let Some(expiry) = value.written_expiry_mut()
                 && let Some(restarted) = expiry.restarted(now)
             {
                 *expiry = restarted;

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
 
 /// The value of one write. [`Value::bytes`] tells a value from a deletion.
+///
+/// A later format version adds a field as a further variant. So that the compiler finds each place
+/// that must keep such a field, change a value only through methods that match all variants.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Value<'a> {
     /// The item was deleted.
@@ -48,6 +51,15 @@ impl<'a> Value<'a> {
         }
     }
 
+    /// The same value, but it lasts until `expiry`, or for ever. A tombstone stays as it is.
+    #[must_use]
+    pub fn with_expiry(self, expiry: Option<Expiry>) -> Value<'a> {
+        match self {
+            Value::Bytes(bytes) | Value::Expiring(bytes, _) => Value::until(bytes, expiry),
+            Value::Tombstone | Value::Expired(_) => self,
+        }
+    }
+
     /// The bytes; `None` for a tombstone.
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {
@@ -69,6 +81,14 @@ impl<'a> Value<'a> {
         match self {
             Value::Expiring(_, expiry) => Some(*expiry),
             Value::Tombstone | Value::Bytes(_) | Value::Expired(_) => None,
+        }
+    }
+
+    /// When the bytes expire, or when they did; `None` if the value was written without an expiry.
+    pub(super) fn written_expiry_mut(&mut self) -> Option<&mut Expiry> {
+        match self {
+            Value::Expiring(_, expiry) | Value::Expired(expiry) => Some(expiry),
+            Value::Tombstone | Value::Bytes(_) => None,
         }
     }
 }

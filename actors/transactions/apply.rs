@@ -202,8 +202,7 @@ impl Applier {
                 replacement.push(Value::until(sum.to_string().into_bytes().into(), expiry));
             }
             Some(ItemAction::Touch(expiry)) => {
-                let bytes = live_values(&shown).filter_map(Value::bytes);
-                replacement.extend(bytes.map(|bytes| Value::until(bytes.to_vec().into(), *expiry)));
+                replacement.extend(values().into_iter().map(|value| value.with_expiry(*expiry)));
             }
             Some(ItemAction::Enqueue { value, delay_ms }) => {
                 job = Some((
