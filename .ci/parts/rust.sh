@@ -89,6 +89,7 @@ seeds() {
 mutations_apply() {
     provide git
     git apply --check tests/mutations/bugs.patch || fail "renew the patch, as tests/mutations/README.md explains"
+    git apply --check tests/torture/upgrade/next_version.patch || fail "renew the patch, as docs/design/upgrades.md explains"
 }
 
 cluster() {
@@ -116,7 +117,7 @@ one_build() {
     ! sort -u "$scratch/others" | grep -vxFf "$scratch/workspace" \
         || fail "the above are built twice: in tests/support/features/Cargo.toml, ask for the features that \`cargo tree --workspace\` shows"
     cargo tree --locked --edges no-dev --no-default-features --features jemalloc --format '{f}' >"$scratch/packaged"
-    ! grep -E 'next-version|test-util' "$scratch/packaged" || fail "the packaged programs have features of the tests"
+    ! grep 'test-util' "$scratch/packaged" || fail "the packaged programs have features of the tests"
 }
 
 features_of() { # CARGO-TREE-ARGUMENT...

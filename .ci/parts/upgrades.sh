@@ -1,12 +1,11 @@
 # Rolling upgrades under load: from this source to a next format version, and from the last release to this source.
 
 upgrades() {
-    local release next=$scratch/next/debug/troupe
+    local release next=$built/next-version/debug/troupe
     provide iproute2 e2fsprogs || true # The torture suite names what it lacks.
     draw_seed TROUPE_TORTURE_SEED
     program
-    # It shares the tests' dependencies, and leaves their program in its place.
-    CARGO_BUILD_BUILD_DIR=$built cargo build --bin troupe --features next-version --target-dir "$scratch/next"
+    build_next_version
     release=$(sed '/^#/d' .ci/last-release)
     if [ -n "$release" ]; then
         git cat-file -e "$release^{commit}" 2>/dev/null || git fetch origin "$release"
@@ -16,17 +15,28 @@ upgrades() {
         (cd "$scratch/source" && cargo build --locked --bin troupe --target-dir "$built/last-release")
     fi
 
-    upgrade_under_load "$programs/troupe" "$next"
-    ! grep 'the same format version' "$scratch/torture" || fail "the feature \`next-version\` added no format version"
+    upgrade_under_load rehearsal "$programs/troupe" "$next"
     TROUPE_TORTURE_SCENARIOS=upgrade TROUPE_TORTURE_NEW_PROGRAM=$next cut_at_flushes "power cuts during an upgrade"
     if [ -n "$release" ]; then
-        upgrade_under_load "$built/last-release/debug/troupe" "$programs/troupe"
+        upgrade_under_load upgrade "$built/last-release/debug/troupe" "$programs/troupe"
     else
         skip "the upgrade from the last release" ".ci/last-release names no commit"
     fi
 }
 
-upgrade_under_load() { # OLD_PROGRAM NEW_PROGRAM
-    TROUPE_TORTURE_MODE=upgrade TROUPE_TEST_PROGRAM=$1 TROUPE_TORTURE_NEW_PROGRAM=$2 \
+# Builds a patched copy of the source. In the usual folder, cargo would later take the patched libraries for the real ones.
+build_next_version() (
+    mkdir "$scratch/next"
+    git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x --touch -C "$scratch/next"
+    cd "$scratch/next"
+    git apply tests/torture/upgrade/next_version.patch
+    export CARGO_TARGET_DIR=$built/next-version
+    cargo build --locked --bin troupe
+    # The old values must have kept their bytes and their hashes.
+    cargo test --locked --package troupe-causality --lib never_change
+)
+
+upgrade_under_load() { # MODE OLD_PROGRAM NEW_PROGRAM
+    TROUPE_TORTURE_MODE=$1 TROUPE_TEST_PROGRAM=$2 TROUPE_TORTURE_NEW_PROGRAM=$3 \
         run_torture "an upgrade under load" keeps_its_promises
 }

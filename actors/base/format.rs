@@ -4,7 +4,6 @@
 //! |---|---|---|
 //! | 1 to 10 | none | Development builds. No release reads them. |
 //! | 11 | 0.1.0 | The first formats of frames, messages, the store, its journal, control rows, tokens and backups. |
-//! | the next | none | Only with the feature `next-version`. A frame has a byte of flags, and a journal record names its version. |
 //!
 //! A change is a method of [`FormatVersion`], which the code asks before it writes the new form.
 //! `docs/design/upgrades.md` explains how a cluster's version rises, and how to add one.
@@ -12,18 +11,11 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The versions that a release of this source supports: the last of the table, and the one before
-/// it if that was released.
-const RELEASE: FormatRange = FormatRange {
+/// The versions that this program reads and writes: the last of the table, and the one before it if
+/// that was released.
+pub const SUPPORTED: FormatRange = FormatRange {
     oldest: FormatVersion::FIRST,
     newest: FormatVersion::FIRST,
-};
-
-/// The versions that this program reads and writes.
-pub const SUPPORTED: FormatRange = if cfg!(feature = "next-version") {
-    RELEASE.next()
-} else {
-    RELEASE
 };
 
 /// A row of the table above.
@@ -33,12 +25,6 @@ pub struct FormatVersion(pub u8);
 impl FormatVersion {
     /// The version of the first release.
     pub const FIRST: FormatVersion = FormatVersion(11);
-
-    /// Whether it is the version that exists only to test upgrades.
-    #[inline]
-    pub fn has_test_changes(self) -> bool {
-        cfg!(feature = "next-version") && self == SUPPORTED.newest
-    }
 }
 
 impl fmt::Display for FormatVersion {

@@ -8,8 +8,8 @@
 //! `TROUPE_TORTURE_REST_MS` (between two calls of a client), and `TROUPE_TORTURE_CONFIG` (a line
 //! for the nodes' configuration). `TROUPE_TORTURE_MODE` asks for something longer: `backups`,
 //! `many` runs, a `soak`, what distance costs (`latency`), the `table` of a report, `power` cuts at
-//! each flush, an `upgrade`, the time of a `takeover`, or a `race` of conditional writes,
-//! transactions and takes. See `docs/design/reliability.md`.
+//! each flush, an `upgrade`, its `rehearsal` with a next format version, the time of a `takeover`,
+//! or a `race` of conditional writes, transactions and takes. See `docs/design/reliability.md`.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
@@ -42,6 +42,7 @@ mod volatile;
 use driver::{Options, Pace};
 use standing::StandingCondition;
 use troupe_harness::network;
+use upgrade::NewProgram;
 
 fn set(name: &str) -> Option<String> {
     std::env::var(format!("TROUPE_TORTURE_{name}"))
@@ -84,11 +85,12 @@ fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
         "race" => race::run(),
         "soak" => soak::run(),
         "takeover" => takeover::run(),
-        "upgrade" => upgrade::run(),
+        "upgrade" => upgrade::run(NewProgram::Release),
+        "rehearsal" => upgrade::run(NewProgram::Rehearsal),
         "latency" => latency::run(),
         other => {
             panic!(
-                "there is no mode `{other}`: backups, many, power, race, soak, latency, table, takeover, upgrade"
+                "there is no mode `{other}`: backups, many, power, race, rehearsal, soak, latency, table, takeover, upgrade"
             )
         }
     }

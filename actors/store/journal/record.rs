@@ -18,7 +18,6 @@
 use super::{Lsn, SECTOR_BYTES};
 use crate::rows::{Keyspace, RowChange};
 use std::ops::Range;
-use troupe_base::format::FormatVersion;
 
 const MAGIC: &[u8; 4] = b"TRPR";
 pub(super) const CHECKSUM: Range<usize> = 4..8;
@@ -46,8 +45,7 @@ impl RecordHead {
     /// Reads the head of what may be a record. Only [`is_intact`] proves it to be one.
     pub(crate) fn decode(bytes: &[u8]) -> Option<RecordHead> {
         let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
-        let is_known = head[3] == MAGIC[3] || FormatVersion(head[3]).has_test_changes();
-        if head[..3] != MAGIC[..3] || !is_known {
+        if !head.starts_with(MAGIC) {
             return None;
         }
         Some(RecordHead {
@@ -102,14 +100,6 @@ impl RecordBuilder {
         bytes.extend_from_slice(MAGIC);
         bytes.resize(HEAD_BYTES, 0);
         RecordBuilder(bytes)
-    }
-
-    /// Gives the record the form that it has in a store of this format version.
-    pub(crate) fn in_format(mut self, version: FormatVersion) -> RecordBuilder {
-        if version.has_test_changes() {
-            self.0[3] = version.0;
-        }
-        self
     }
 
     /// Adds a row. Keys are shorter than 64 KiB, values and records than 4 GiB: LMDB takes no

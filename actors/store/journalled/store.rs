@@ -384,7 +384,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             return self.timelines.commit_in_one_step(change, commit);
         }
 
-        let mut record = RecordBuilder::with_capacity(rows_bytes).in_format(*format);
+        let mut record = RecordBuilder::with_capacity(rows_bytes);
         journalled().for_each(|row| record.push(&row));
         let mut writer = self.wait_for_space(rows_bytes)?;
         let record = self.append(&mut writer, record, rows_bytes)?;

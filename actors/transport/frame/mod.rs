@@ -12,7 +12,6 @@ use super::hello::{Goodbye, Hello};
 use super::{NodeCondition, Refusal};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::FRAME_BYTES_MAX;
 use troupe_base::request_context::RequestOrigin;
@@ -155,8 +154,6 @@ pub fn read(bytes: &[u8]) -> Result<Read<'_>, FrameError> {
     };
 
     let (version, message) = payload.split_first().ok_or(FrameError::Malformed)?;
-    let flags_bytes = usize::from(FormatVersion(*version).has_test_changes());
-    let message = message.get(flags_bytes..).ok_or(FrameError::Malformed)?;
 
     let bytes = 4 + length;
     match message.first() {
@@ -193,7 +190,6 @@ pub(crate) fn head_bytes(head: &Head) -> Vec<u8> {
 pub(crate) fn write(to: &mut Vec<u8>, version: u8, head: &Head, body: &[u8]) {
     let start = to.len();
     to.extend_from_slice(&[0; PREFIX_BYTES]);
-    to.extend(FormatVersion(version).has_test_changes().then_some(0));
     if postcard::to_io(head, &mut *to).is_err() {
         // Encoding a head into memory cannot fail.
         return to.truncate(start);

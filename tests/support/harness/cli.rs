@@ -54,7 +54,7 @@ pub fn unconfigured(program: &Path) -> Command {
 /// The commands for the node of one configuration file, whether it runs or not.
 #[derive(Clone, Debug)]
 pub struct Cli {
-    pub(crate) program: PathBuf,
+    pub program: PathBuf,
     pub file: PathBuf,
 }
 

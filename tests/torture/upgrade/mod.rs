@@ -1,7 +1,12 @@
-//! Upgrades a cluster under load, goes back, upgrades again and finalises. No write may have an
-//! unknown outcome.
+//! Upgrades a cluster under load, goes back, upgrades again, finalises, and undoes that from
+//! snapshots. No plain write may have an unknown outcome.
 //!
-//! `TROUPE_TEST_PROGRAM` names the old program, and `TROUPE_TORTURE_NEW_PROGRAM` the new one.
+//! `TROUPE_TEST_PROGRAM` names the old program, and `TROUPE_TORTURE_NEW_PROGRAM` the new one. For a
+//! rehearsal, that is the present source with `next_version.patch`, which gives a value one more
+//! field: see [`labels`].
+
+mod backups;
+mod labels;
 
 use crate::arena::{Arena, Plan};
 use crate::caller::Findings;
@@ -11,12 +16,15 @@ use crate::holdings::Holdings;
 use crate::service::Service;
 use crate::standing::StandingCondition;
 use crate::{checker, set};
+use backups::{Backup, Backups};
+use labels::{LabelWriter, WrittenValue};
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use troupe_harness::program;
+use troupe_harness::{BUCKET, program};
 
 /// The node without a role.
 const SPARE: usize = 3;
@@ -26,13 +34,27 @@ const FINALIZE: &[&str] = &["upgrade", "finalize", "--yes"];
 /// How long the clients work with each mix of programs.
 const WORK: Duration = Duration::from_secs(1);
 
+/// What the cluster is upgraded to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NewProgram {
+    /// A later release, with or without a new format version.
+    Release,
+    /// The program of `next_version.patch`.
+    Rehearsal,
+}
+
 struct Upgrade {
     arena: Arena,
     old: PathBuf,
     new: PathBuf,
+    kind: NewProgram,
+    writer: LabelWriter,
+    backups: Backups,
+    /// What the writer had written when the first node took its snapshot.
+    in_snapshots: Vec<WrittenValue>,
 }
 
-pub(crate) fn run() {
+pub(crate) fn run(kind: NewProgram) {
     let new = set("NEW_PROGRAM")
         .expect("TROUPE_TORTURE_NEW_PROGRAM names the program to upgrade to")
         .into();
@@ -41,13 +63,14 @@ pub(crate) fn run() {
     } = Options::given(0, Pace::fast());
     let service = Arc::new(Service::new());
     let findings = Findings::default();
+    let backups = Backups::new();
     let plan = Plan {
         nodes: SPARE,
         seed,
         has_small_disks: false,
         has_volatile_disks: false,
         fakes_clocks: false,
-        extra,
+        extra: format!("{extra}\n{}", backups.configuration()),
         standing: StandingCondition::None,
     };
     let mut arena = Arena::start(&plan, Arc::clone(&service), &findings);
@@ -58,11 +81,17 @@ pub(crate) fn run() {
     let clients = Clients::start(&arena, &service, &findings, seed, pace.client_rest);
     service.take_lately(Instant::now());
     let mut upgrade = Upgrade {
+        writer: LabelWriter::start(&arena, seed, pace.client_rest),
         arena,
         old: program(),
         new,
+        kind,
+        backups,
+        in_snapshots: Vec::new(),
     };
     let played = upgrade.under_load();
+    let played = played.and_then(|is_raised| Ok((is_raised, upgrade.back_up()?)));
+    upgrade.writer.stop();
     let books = clients.finish();
     service.expect(false, Instant::now());
     println!(
@@ -70,9 +99,16 @@ pub(crate) fn run() {
         books.count,
         service.take_lately(Instant::now())
     );
+
+    // The checker needs a cluster at rest, and a cluster that is set back needs another repository.
+    // So nodes start without backups from here on.
+    upgrade.arena.extra = extra;
     findings.check(
         "the upgrade",
-        played.and_then(|is_raised| upgrade.check(is_raised, books, &at_rest)),
+        played.and_then(|(is_raised, backups)| {
+            upgrade.check(is_raised, books, &at_rest)?;
+            upgrade.check_way_back(is_raised, &backups)
+        }),
     );
     if !findings.all().is_empty() {
         driver::keep_logs(&upgrade.arena);
@@ -86,14 +122,23 @@ impl Upgrade {
         let old = self.old.clone();
         let new = self.new.clone();
         (0..SPARE).try_for_each(|at| self.install(at, &new))?;
+        let written = self.writer.written();
+        let backup = self.backups.wait_for_next(&mut self.arena, &new)?;
+
         // The new program makes this store, and the old one must be able to take it over.
         self.arena.stop(&[SPARE]);
         fs::remove_dir_all(self.arena.meta(SPARE).join("store")).expect("it has a store");
         fs::remove_file(self.arena.meta(SPARE).join("has-store")).expect("it has a store");
         self.install(SPARE, &new)?;
         (0..=SPARE).try_for_each(|at| self.install(at, &old))?;
+        // It must also restore the backups that the new program has written.
+        backup.check_restore(&mut self.arena, &old, "gone-back", &written)?;
+
         (0..2).try_for_each(|at| self.install(at, &new))?;
         if self.status(0)?["state"] == "finalized" {
+            if self.kind == NewProgram::Rehearsal {
+                return Err("the patch has added no format version".to_owned());
+            }
             self.arena.say("both programs have the same format version");
             return (2..=SPARE)
                 .try_for_each(|at| self.install(at, &new))
@@ -115,12 +160,16 @@ impl Upgrade {
     fn finalize(&mut self) -> Result<(), String> {
         let new = self.new.clone();
         self.wait_for_finding(0, "is not finalised")?;
-        self.arena.command(1, &["meta", "snapshot"])?;
+        self.in_snapshots = self.writer.written();
+        for at in 0..SPARE {
+            self.arena.command(at, &["meta", "snapshot"])?;
+        }
         refused(
             self.arena.command(0, &FINALIZE[..2]),
             "has no role and is too old",
         )?;
         let target = self.status(0)?["targetFormatVersion"].clone();
+        self.writer.allow_labels();
         // The clients' own decrees compete with these, so a slow machine may need another attempt.
         self.arena.wait_until("the upgrade ends", |arena| {
             arena.command(0, FINALIZE).map(|shown| arena.say(&shown))
@@ -136,17 +185,10 @@ impl Upgrade {
         self.install(SPARE, &new)?;
 
         // A snapshot from before takes the cluster's version.
-        self.arena.stop(&[1]);
-        let meta = self.arena.meta(1);
-        let snapshot = fs::read_dir(meta.join("snapshots"))
-            .expect("a folder")
-            .flatten()
-            .next()
-            .expect("a snapshot");
-        fs::remove_dir_all(meta.join("store")).expect("it has a store");
-        fs::rename(snapshot.path().join("store"), meta.join("store"))
-            .expect("the same file system");
+        self.wait_for_labels()?;
+        self.restore_snapshot(1);
         self.install(1, &new)?;
+        self.wait_for_labels()?;
         self.arena
             .wait_until("all nodes use the new version", |arena| {
                 (0..=SPARE).try_for_each(|at| {
@@ -158,6 +200,45 @@ impl Upgrade {
             })
     }
 
+    /// In a rehearsal, waits until one more label has been written in each way.
+    fn wait_for_labels(&mut self) -> Result<(), String> {
+        if self.kind != NewProgram::Rehearsal {
+            return Ok(());
+        }
+        let before = self.writer.written().len();
+        self.arena.wait_until("labels are written", |_| {
+            labels::check_all_ways(&self.writer.written()[before..])
+        })
+    }
+
+    /// Stops a node, and gives it the store that it had before the upgrade was finalised.
+    fn restore_snapshot(&mut self, at: usize) {
+        self.arena.stop(&[at]);
+        let meta = self.arena.meta(at);
+        let snapshot = fs::read_dir(meta.join("snapshots"))
+            .expect("a folder")
+            .flatten()
+            .next()
+            .expect("a snapshot");
+        fs::remove_dir_all(meta.join("store")).expect("it has a store");
+        let copied = Command::new("cp")
+            .arg("-a")
+            .args([snapshot.path().join("store"), meta])
+            .status();
+        assert!(copied.is_ok_and(|status| status.success()));
+    }
+
+    /// Restores a continuous backup and a single one with the new program, and returns both.
+    fn back_up(&mut self) -> Result<[Backup; 2], String> {
+        let new = self.new.clone();
+        let written = self.writer.written();
+        let shipped = self.backups.wait_for_next(&mut self.arena, &new)?;
+        shipped.check_restore(&mut self.arena, &new, "shipped", &written)?;
+        let scanned = self.backups.create(&self.arena, &new)?;
+        scanned.check_restore(&mut self.arena, &new, "scanned", &written)?;
+        Ok([shipped, scanned])
+    }
+
     /// Kills all nodes, so that the checker reads what their journals held.
     fn check(&mut self, is_raised: bool, books: Books, at_rest: &Holdings) -> Result<(), String> {
         (0..=SPARE).for_each(|at| self.arena.kill(at));
@@ -166,7 +247,55 @@ impl Upgrade {
         }
         (0..=SPARE).try_for_each(|at| self.arena.start_node(at))?;
         checker::check(&mut self.arena, books, at_rest);
-        Ok(())
+
+        // The checker has left a layout by which each node reads only its own replica.
+        let written = self.writer.written();
+        (0..SPARE).try_for_each(|at| labels::check_values(&mut self.arena, at, BUCKET, &written))
+    }
+
+    /// Undoes the upgrade. `backups` were made after it was finalised.
+    fn check_way_back(&mut self, is_raised: bool, backups: &[Backup]) -> Result<(), String> {
+        if is_raised {
+            self.undo()?;
+        }
+        if self.kind != NewProgram::Rehearsal {
+            return Ok(());
+        }
+
+        // The old program must neither drop the labels of a backup, nor take them for damage.
+        for backup in backups {
+            let restored = backup.restore(&self.arena, &self.old, "refused");
+            refused(restored, "has another format")?;
+        }
+
+        // The new one must not bring them into a cluster in which the old one still runs.
+        let new = self.new.clone();
+        self.install(0, &new)?;
+        backups.iter().try_for_each(|backup| {
+            let restored = backup.restore(&self.arena, &new, "refused");
+            refused(restored, "troupe upgrade finalize")
+        })
+    }
+
+    /// The guide's way back from a finalised upgrade.
+    fn undo(&mut self) -> Result<(), String> {
+        self.arena.say("all nodes go back to their snapshots");
+        self.arena.stop(&[0, 1, 2, SPARE]);
+        for at in 0..SPARE {
+            self.restore_snapshot(at);
+            self.arena.members[at].program.clone_from(&self.old);
+        }
+        (0..SPARE).try_for_each(|at| self.arena.start_node(at))?;
+        for at in 0..SPARE {
+            self.arena.wait_until("the loss is reported", |arena| {
+                arena
+                    .command(at, &["repair", "lost-data", "--yes"])
+                    .map(drop)
+            })?;
+        }
+
+        self.arena.wait_until_whole()?;
+        labels::check_values(&mut self.arena, 0, BUCKET, &self.in_snapshots)
     }
 
     fn check_no_way_back(&mut self, at: usize) -> Result<(), String> {

@@ -1,0 +1,115 @@
+//! The backups of a cluster that is being upgraded. Both programs write to one repository.
+
+use super::labels::{self, WrittenValue};
+use crate::arena::Arena;
+use jiff::Timestamp;
+use serde_json::Value;
+use std::cell::Cell;
+use std::path::Path;
+use troupe_harness::{BUCKET, Cli, Home};
+
+/// The folder of the repositories.
+pub(super) struct Backups(Home);
+
+/// The newest backup in a repository at some time.
+pub(super) struct Backup {
+    repository: String,
+    at: Timestamp,
+}
+
+impl Backups {
+    pub(super) fn new() -> Backups {
+        Backups(Home::new())
+    }
+
+    /// The line that has nodes ship a continuous backup.
+    pub(super) fn configuration(&self) -> String {
+        let repository = self.repository("continuous");
+        format!("backup = {{ repository = '{repository}', interval = '1s' }}")
+    }
+
+    /// Waits for a continuous backup that holds all writes that have been acknowledged by now.
+    pub(super) fn wait_for_next(
+        &self,
+        arena: &mut Arena,
+        program: &Path,
+    ) -> Result<Backup, String> {
+        let repository = self.repository("continuous");
+        let now = Timestamp::now();
+        let at = Cell::new(now);
+        arena.wait_until("a backup has the latest writes", |arena| {
+            let line = format!("-o json backup restore {repository} --bucket {BUCKET} --dry-run");
+            let report: Value = serde_json::from_str(&run(arena, program, &line)?).expect("JSON");
+            let [complete, time] = ["completeUntil", "time"].map(|field| {
+                let text = report[field].as_str().expect("a time");
+                text.parse::<Timestamp>().expect("a time")
+            });
+            if complete < now {
+                return Err(format!("the newest is complete until {complete}"));
+            }
+            at.set(time);
+            Ok(())
+        })?;
+        Ok(Backup {
+            repository,
+            at: at.get(),
+        })
+    }
+
+    /// Makes a single backup in a new repository, so that all items come from a scan.
+    pub(super) fn create(&self, arena: &Arena, program: &Path) -> Result<Backup, String> {
+        let repository = self.repository("single");
+        run(arena, program, &format!("backup create {repository}"))?;
+        Ok(Backup {
+            repository,
+            at: Timestamp::now(),
+        })
+    }
+
+    fn repository(&self, name: &str) -> String {
+        self.0.path().join(name).display().to_string()
+    }
+}
+
+impl Backup {
+    /// Has `program` restore the clients' bucket under the name `into`.
+    pub(super) fn restore(&self, arena: &Arena, program: &Path, into: &str) -> Result<(), String> {
+        let Backup { repository, at } = self;
+        let line =
+            format!("backup restore {repository} --bucket {BUCKET} --into {into} --at {at} --yes");
+        run(arena, program, &line).map(drop)
+    }
+
+    /// Restores it, and looks for each of the values in the new bucket.
+    pub(super) fn check_restore(
+        &self,
+        arena: &mut Arena,
+        program: &Path,
+        into: &str,
+        values: &[WrittenValue],
+    ) -> Result<(), String> {
+        self.restore(arena, program, into)?;
+        let key = arena.credentials.key_id.clone();
+        // The clients' own decrees compete with this one.
+        arena.wait_until("the restored bucket may be read", |arena| {
+            arena
+                .command(0, &["bucket", "allow", into, "--read", "--key", &key])
+                .map(drop)
+        })?;
+        labels::check_values(arena, 0, into, values)
+    }
+}
+
+/// Runs a command of `program` at the first node. Backups need the node's own version.
+fn run(arena: &Arena, program: &Path, line: &str) -> Result<String, String> {
+    let cli = Cli {
+        program: program.to_owned(),
+        ..arena.cli(0)
+    };
+    let ran = cli.try_run(&line.split(' ').collect::<Vec<_>>());
+    if ran.is_success() {
+        Ok(ran.text())
+    } else {
+        Err(format!("{line}: {}", ran.err.trim()))
+    }
+}
