@@ -87,18 +87,30 @@ impl Clients {
     }
 
     /// Ends them.
-    pub(crate) fn finish(self) -> Books {
+    pub(crate) fn finish(mut self) -> Books {
         self.is_over.store(true, Ordering::Relaxed);
         let mut books = Books {
             books: Vec::new(),
             count: Count::default(),
         };
-        for thread in self.threads {
+        for thread in self.threads.drain(..) {
             let (book, caller) = thread.join().expect("a client does not panic");
             books.count += caller.count;
             books.books.push((book, caller));
         }
         books
+    }
+}
+
+impl Drop for Clients {
+    /// After a panic the nodes' network is removed, and further calls would take the machine's
+    /// default route. So drop the clients before their arena.
+    fn drop(&mut self) {
+        self.is_over.store(true, Ordering::Relaxed);
+        for thread in self.threads.drain(..) {
+            // The run has failed already.
+            let _ = thread.join();
+        }
     }
 }
 
