@@ -59,7 +59,8 @@ impl Backups {
     /// Makes a single backup in a new repository, so that all items come from a scan.
     pub(super) fn create(&self, arena: &Arena, program: &Path) -> Result<Backup, String> {
         let repository = self.repository("single");
-        run(arena, program, &format!("backup create {repository}"))?;
+        let line = format!("backup create {repository} --bucket {BUCKET}");
+        run(arena, program, &line)?;
         Ok(Backup {
             repository,
             at: Timestamp::now(),

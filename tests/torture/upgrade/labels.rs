@@ -20,8 +20,8 @@ use troupe_harness::{BUCKET, Request};
 
 const PARTITIONS: usize = 4;
 
-/// The checks read each value several times, so this client rests longer than the others.
-const REST_FACTOR: u32 = 5;
+/// The shortest pause between two values. It keeps them few, since the checks read each many times.
+const REST_MIN: Duration = Duration::from_millis(20);
 
 /// The ways in which a value is written. Each passes through other code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -86,7 +86,7 @@ impl LabelWriter {
                     }
                     lock(&state.written).push(value);
                 }
-                std::thread::sleep(rest * REST_FACTOR);
+                std::thread::sleep(rest.max(REST_MIN));
             }
         });
         LabelWriter {
@@ -105,11 +105,21 @@ impl LabelWriter {
         lock(&self.shared.written).clone()
     }
 
+    /// Waits for the last write, and ends the client.
     pub(super) fn stop(&mut self) {
         self.shared.is_over.store(true, Ordering::SeqCst);
         if let Some(thread) = self.thread.take() {
             thread.join().expect("a client does not panic");
         }
+    }
+}
+
+impl Drop for LabelWriter {
+    /// Like the other clients, it must not outlive the nodes' network.
+    fn drop(&mut self) {
+        self.shared.is_over.store(true, Ordering::SeqCst);
+        // If it still runs, the run has failed already.
+        let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 

@@ -44,11 +44,12 @@ pub(crate) enum NewProgram {
 }
 
 struct Upgrade {
+    /// Declared first, so that it ends before the arena.
+    writer: LabelWriter,
     arena: Arena,
     old: PathBuf,
     new: PathBuf,
     kind: NewProgram,
-    writer: LabelWriter,
     backups: Backups,
     /// What the writer had written when the first node took its snapshot.
     in_snapshots: Vec<WrittenValue>,
@@ -78,8 +79,6 @@ pub(crate) fn run(kind: NewProgram) {
     service.expect(false, Instant::now());
     arena.look();
     let at_rest = Holdings::of(&arena);
-    let clients = Clients::start(&arena, &service, &findings, seed, pace.client_rest);
-    service.take_lately(Instant::now());
     let mut upgrade = Upgrade {
         writer: LabelWriter::start(&arena, seed, pace.client_rest),
         arena,
@@ -89,8 +88,9 @@ pub(crate) fn run(kind: NewProgram) {
         backups,
         in_snapshots: Vec::new(),
     };
+    let clients = Clients::start(&upgrade.arena, &service, &findings, seed, pace.client_rest);
+    service.take_lately(Instant::now());
     let played = upgrade.under_load();
-    let played = played.and_then(|is_raised| Ok((is_raised, upgrade.back_up()?)));
     upgrade.writer.stop();
     let books = clients.finish();
     service.expect(false, Instant::now());
@@ -99,6 +99,8 @@ pub(crate) fn run(kind: NewProgram) {
         books.count,
         service.take_lately(Instant::now())
     );
+
+    let played = played.and_then(|is_raised| Ok((is_raised, upgrade.back_up()?)));
 
     // The checker needs a cluster at rest, and a cluster that is set back needs another repository.
     // So nodes start without backups from here on.
