@@ -97,7 +97,7 @@ run_torture() { # WHAT [FILTER]
     [ -n "$why" ] && skip "$1" "$why"
 }
 
-# Rare faults, and faults that last for minutes. The surge takes all processors, so it runs alone.
+# Rare faults, and faults that last for minutes. The surge and the new users take all processors, so each runs alone.
 long_tail() {
     local ignored=(--include-ignored)
     program
@@ -105,8 +105,8 @@ long_tail() {
         skip "snapshots of a machine's memory" "they need x86-64, and QEMU, BusyBox and a kernel from apt"
         ignored=()
     fi
-    cargo test --workspace --test long_tail -- --nocapture --skip surge:: "${ignored[@]}"
-    cargo test --workspace --test long_tail -- --nocapture surge::
+    cargo test --workspace --test long_tail -- --nocapture --skip surge:: --skip new_users:: "${ignored[@]}"
+    cargo test --workspace --test long_tail -- --nocapture --test-threads 1 surge:: new_users::
 }
 
 fuzzing() {

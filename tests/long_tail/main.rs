@@ -17,5 +17,6 @@ mod absences;
 mod clones;
 mod damaged_replicas;
 mod flipped_bits;
+mod new_users;
 mod reverts;
 mod surge;
