@@ -16,8 +16,8 @@ shopt -s inherit_errexit
 cd -P "$(dirname "${BASH_SOURCE[0]}")/.."
 umask 022
 
-# That of Debian 10 and Red Hat Enterprise Linux 8.
-glibc=2.28
+source deploy/release/compile.sh
+
 declare -A cpu=([amd64]=x86_64 [arm64]=aarch64) conda_platform=([amd64]=linux-64 [arm64]=linux-aarch64)
 package_steps=(inventory archives debs images chart clients book checksums)
 
@@ -167,13 +167,7 @@ run() { # STEP...
 compile() { # ARCHITECTURE [RUSTFLAG...]
     local target=${cpu[$1]}-unknown-linux-gnu
     compiled=$built/$target/dist gcc=$staging/tools/bin/${cpu[$1]}-conda-linux-gnu
-    # Our RUSTFLAGS replace the builder's, which may select its own processor. jemalloc aborts if the kernel's pages are
-    # larger than it was built for, and kernels for arm64 use up to 64 KiB. The C libraries are hardened as Debian's are.
-    env TROUPE_COMMIT="$commit" RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo ${*:2}" \
-        AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16 "CC_${target//-/_}=$gcc-gcc" "AR_${target//-/_}=$gcc-ar" \
-        "CFLAGS_${target//-/_}=-fstack-protector-strong -D_FORTIFY_SOURCE=2" \
-        cargo build --profile dist --locked --no-default-features --features jemalloc --target "$target" \
-        --config "target.$target.linker='$gcc-gcc'"
+    TROUPE_COMMIT=$commit build_programs "$target" "$gcc" "${*:2}" --profile dist
     [ "$(current_commit)" = "$commit" ] || fail "the source changed during the build of $commit: start again"
 }
 
@@ -214,13 +208,12 @@ install_tools() {
     local arch
     cp deploy/release/tools.yml "$scratch"
     for arch in "${architectures[@]}"; do
-        printf '  - %s\n' "gcc_impl_${conda_platform[$arch]} 14.*" "sysroot_${conda_platform[$arch]} $glibc.*"
+        c_compiler_packages "${conda_platform[$arch]}" | sed 's/^/  - /'
     done >>"$scratch/tools.yml"
     ! cmp --silent "$scratch/tools.yml" "$staging/tools/tools.yml" || return 0
     rm -rf "$staging/tools"
     micromamba create --quiet --yes --prefix "$staging/tools" --file "$scratch/tools.yml"
-    # This compiler would make the programs search its own folder for libraries.
-    find "$staging/tools/lib/gcc" -name specs -exec sed -i 's/%{!static:-rpath [^}]*}//' {} +
+    remove_library_path "$staging/tools"
     cp "$scratch/tools.yml" "$staging/tools"
 }
 
@@ -235,17 +228,6 @@ current_commit() {
 
 staged_commit() {
     "$staging/$host/troupe" --version | sed -n 's/.*(commit \(.*\))/\1/p'
-}
-
-# Fails if a program needs more than the libraries of a distribution with glibc $glibc, or if their C code is not hardened.
-check_portable() { # OBJDUMP PROGRAM...
-    local headers newest
-    headers=$("$1" --private-headers "${@:2}")
-    newest=$({ grep -oP 'GLIBC_\K\S+' <<<"$headers" && echo "$glibc"; } | sort --version-sort | tail -1)
-    [ "$newest" = "$glibc" ] || fail "the programs need glibc $newest, and must run with $glibc"
-    ! grep -E 'NEEDED|RPATH|RUNPATH' <<<"$headers" | grep -vE ' (lib(c|dl|gcc_s|m|pthread|rt|util)|ld-linux.*)\.so' \
-        || fail "the programs need the above, which other machines may lack"
-    grep -q __stack_chk_fail <<<"$("$1" --dynamic-syms "${@:2}")" || fail "the C code was compiled without a stack protector"
 }
 
 # Man pages, completions, licences, and the files that the guides use. zsh looks into one folder under /usr, and into another under /usr/local.
