@@ -174,6 +174,8 @@ class Disk:
         [(owner, tables)] = self._patiently(marks)
         if owner != APPLICATION_ID and (owner or tables):
             raise InvalidRequest(f"{self.path} is another database: give the copy a file of its own")
+        # On macOS, a plain fsync leaves the data in the disk's own cache. Other systems ignore this.
+        self._patiently("PRAGMA fullfsync = ON")
         self._patiently("PRAGMA synchronous = EXTRA")
         # With FAST, a long value would stay readable in the free pages of a file that outlasts its erasure.
         self._patiently("PRAGMA secure_delete = ON")

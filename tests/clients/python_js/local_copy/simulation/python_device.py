@@ -68,6 +68,7 @@ class Database(sqlite3.Connection):
     def __init__(self, *arguments, **options) -> None:
         super().__init__(*arguments, **options)
         self._is_durable = False
+        self._empties_disk_cache = False
         self._needs_room = True
         self._changes_before = 0
         self._process = clock.current_thread().process
@@ -75,6 +76,8 @@ class Database(sqlite3.Connection):
             self._process.databases.append(self)
 
     def execute(self, statement: str, *parameters):
+        if statement == "PRAGMA fullfsync = ON":
+            self._empties_disk_cache = True
         if statement == "PRAGMA synchronous = EXTRA":
             self._is_durable = True
             super().execute("PRAGMA journal_mode = MEMORY")
@@ -89,6 +92,7 @@ class Database(sqlite3.Connection):
 
     def _check_commit(self) -> None:
         assert self._is_durable, "a power cut could undo this commit"
+        assert self._empties_disk_cache, "a power cut could undo this commit on a Mac"
         if self._process.device.is_full and self._needs_room:
             error = sqlite3.OperationalError("database or disk is full")
             error.sqlite_errorcode = sqlite3.SQLITE_FULL
