@@ -114,6 +114,24 @@ impl SpaceNeed {
         }
     }
 
+    /// The need in a tree with pages of this size. LMDB takes the size of the kernel's pages for a
+    /// new file, which is 16 KiB on a Raspberry Pi 5 and on a Mac.
+    pub(crate) fn with_pages_of(self, page_bytes: u64) -> SpaceNeed {
+        if page_bytes <= PAGE_BYTES {
+            return self;
+        }
+        // A row that was counted with small pages of its own now either shares a page that may be
+        // half empty, or fills at least half of its own pages.
+        let large_rows = SpaceNeed {
+            shared_bytes: self.own_bytes,
+            own_bytes: 0,
+        };
+        SpaceNeed {
+            shared_bytes: self.shared_bytes,
+            own_bytes: large_rows.pages_bytes(),
+        }
+    }
+
     /// The need in bytes of pages. A split leaves two half-full pages, and each leaf takes a share
     /// of a branch page.
     pub(crate) fn pages_bytes(self) -> u64 {
@@ -121,5 +139,28 @@ impl SpaceNeed {
             .saturating_mul(2)
             .saturating_add(self.shared_bytes / 8)
             .saturating_add(self.own_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::Keyspace;
+
+    #[test]
+    fn the_need_of_a_large_row_covers_its_pages_of_any_size() {
+        let bytes = vec![0; 70_000];
+        for page_bytes in [4 << 10, 16 << 10, 32 << 10] {
+            for value_bytes in (page_bytes / 2..70_000).step_by(509) {
+                let row = RowChange {
+                    keyspace: Keyspace::Items,
+                    key: b"key",
+                    value: Some(&bytes[..value_bytes as usize]),
+                };
+                let need = SpaceNeed::of(&row).with_pages_of(page_bytes);
+                let taken = (value_bytes + NODE_BYTES).next_multiple_of(page_bytes);
+                assert!(need.own_bytes >= taken, "{value_bytes} in {page_bytes}");
+            }
+        }
     }
 }

@@ -63,16 +63,19 @@ pub(crate) fn check(home: &Path, dir: &Path, was_made: bool) -> Result<(), OpenE
 /// and have passed [`check`].
 pub(crate) fn remove_unfinished(dir: &Path) -> io::Result<()> {
     let path = dir.join("data.mdb");
-    if fs::exists(&path)? && is_unfinished(dir, fs::metadata(&path)?.len())? {
+    if fs::exists(&path)? && is_unfinished(dir, &File::open(&path)?)? {
         fs::remove_file(path)?;
     }
     Ok(())
 }
 
-/// Whether a data file of this length never had a commit. LMDB begins it with two root pages, which
-/// a power cut can tear.
-fn is_unfinished(dir: &Path, bytes: u64) -> io::Result<bool> {
-    Ok(bytes <= 2 * PAGE_BYTES_DEFAULT && !has_traces(dir)?)
+/// Whether a data file never had a commit. LMDB begins it with two root pages, which a power cut
+/// can tear. They are as large as the pages of the kernel that made the file.
+fn is_unfinished(dir: &Path, file: &File) -> io::Result<bool> {
+    let bytes = file.metadata()?.len();
+    let has_only_roots = bytes <= 2 * PAGE_BYTES_DEFAULT
+        || MetaPage::read(file, 0)?.is_some_and(|first| bytes <= 2 * u64::from(first.page_bytes));
+    Ok(has_only_roots && !has_traces(dir)?)
 }
 
 fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
@@ -88,7 +91,7 @@ fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
     };
 
     let bytes = file.metadata()?.len();
-    if !was_made && is_unfinished(dir, bytes)? {
+    if !was_made && is_unfinished(dir, &file)? {
         return Ok(None);
     }
     if bytes == 0 {
@@ -177,5 +180,31 @@ impl MetaPage {
         };
         let is_meta = u32_at(16) == MAGIC && PAGE_BYTES.contains(&meta.page_bytes);
         Ok(is_meta.then_some(meta))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_that_ends_within_its_own_root_pages_is_unfinished() {
+        for (page_bytes, file_bytes, is_removed) in [
+            (4_u32 << 10, 8 << 10, true),
+            (4 << 10, 20 << 10, false),
+            (16 << 10, 20 << 10, true),
+            (16 << 10, 48 << 10, false),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("data.mdb");
+            let mut torn = vec![0; file_bytes];
+            torn[16..20].copy_from_slice(&MAGIC.to_ne_bytes());
+            torn[40..44].copy_from_slice(&page_bytes.to_ne_bytes());
+            fs::write(&path, torn).unwrap();
+
+            assert_eq!(find(dir.path(), false).unwrap().is_none(), is_removed);
+            remove_unfinished(dir.path()).unwrap();
+            assert_eq!(!path.exists(), is_removed, "{page_bytes} {file_bytes}");
+        }
     }
 }

@@ -298,6 +298,7 @@ impl Tree for LmdbTree {
 
     /// Checks that the rows fit into the map in the worst case, and allocates disk blocks for them.
     fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
+        let need = need.with_pages_of(self.cache.page_bytes() as u64);
         let txn = self.env.read_txn()?;
         let pages = PageUse::of(&self.env);
         let used = pages
