@@ -117,7 +117,7 @@ one_build() {
     ! sort -u "$scratch/others" | grep -vxFf "$scratch/workspace" \
         || fail "the above are built twice: in tests/support/features/Cargo.toml, ask for the features that \`cargo tree --workspace\` shows"
     cargo tree --locked --edges no-dev --no-default-features --features jemalloc --format '{f}' >"$scratch/packaged"
-    ! grep 'test-util' "$scratch/packaged" || fail "the packaged programs have features of the tests"
+    ! grep -E 'portable|test-util' "$scratch/packaged" || fail "the packaged programs have features of the tests"
 }
 
 features_of() { # CARGO-TREE-ARGUMENT...

@@ -14,11 +14,20 @@
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
 //! | [`probation`] | how long a disk or a link that has failed is distrusted |
 //! | [`machine`] | the memory that the process may use |
+//! | [`platform`] | the choice between Linux's own calls and the portable code |
 //! | [`blocking`], [`wake`], [`whole_file`] | threads and files, for shells |
 
-#[cfg(not(target_os = "linux"))]
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!(
-    "the server needs Linux: on other systems, run it in a container (deploy/Dockerfile)"
+    "the server needs Linux, or macOS for development: on Windows, build it in WSL, and on other \
+     systems, run it in a container (deploy/Dockerfile)"
+);
+
+// The store maps its whole file into the address space, and reads LMDB's pages in their 64-bit
+// layout.
+#[cfg(not(target_pointer_width = "64"))]
+compile_error!(
+    "the server needs a 64-bit system: on a Raspberry Pi, install Raspberry Pi OS (64-bit)"
 );
 
 pub mod account;
@@ -32,6 +41,7 @@ pub mod job;
 pub mod knob;
 pub mod limits;
 pub mod machine;
+pub mod platform;
 pub mod probation;
 pub mod process;
 pub mod request_context;

@@ -1,18 +1,13 @@
 //! What the machine, or the container, gives this process.
 
+use crate::platform;
 use std::path::Path;
 
 /// The machine's memory, or the limit of the process's cgroup if that is lower. The page cache
 /// counts towards it.
 pub fn memory_limit_bytes() -> u64 {
-    // The systemd unit hides `/proc/meminfo`.
-    let system = rustix::system::sysinfo();
-    #[allow(
-        clippy::useless_conversion,
-        reason = "the field has 32 bits on some targets"
-    )]
-    let ram = u64::from(system.totalram).saturating_mul(system.mem_unit.into());
-    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    let ram = platform::ram_bytes();
+    let groups = platform::process_file("cgroup").unwrap_or_default();
     cgroup_limit_bytes(&groups, Path::new("/sys/fs/cgroup")).map_or(ram, |limit| limit.min(ram))
 }
 

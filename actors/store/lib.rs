@@ -23,6 +23,7 @@ mod memtable;
 mod out_of_line;
 pub mod outcomes;
 pub mod partition;
+mod platform;
 pub mod range;
 pub mod readers;
 pub mod rows;

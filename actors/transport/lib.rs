@@ -20,6 +20,7 @@ mod interface;
 mod link;
 mod outbox;
 mod ping_counts;
+mod platform;
 mod roster;
 mod service;
 pub mod tcp;

@@ -31,6 +31,7 @@ mod history;
 pub mod limits;
 mod meter;
 mod monitor;
+mod platform;
 mod prune;
 mod record;
 mod repository;

@@ -21,5 +21,6 @@ pub mod call;
 pub mod edge;
 pub mod http;
 pub mod metrics;
+mod platform;
 pub mod rate;
 pub mod watchdog;

@@ -64,7 +64,7 @@ impl Beats {
     /// profilers then show the thread under `name`; the actor runtime gives all of them the same
     /// one.
     pub fn watch_this_thread(&self, name: &'static str) {
-        let _ = std::fs::write("/proc/thread-self/comm", name);
+        crate::platform::name_this_thread(name);
 
         let count = Arc::new(AtomicU64::new(0));
         let (part, mut pause) = {

@@ -8,8 +8,8 @@ use troupe_harness::{Cli, Client, Config, Connection, Home, Node, Ran, Request, 
 
 const ADMIN_TOKEN: &str = "an-admin-token-that-nobody-may-see";
 
-/// The warning with which the log of a test build begins.
-const UNOPTIMISED: &str = "this build is not optimised";
+/// The warnings with which the log of a test build begins: it is not optimised, or it is portable.
+const BUILD_WARNING: &str = "this build ";
 
 /// Exit code and message of a command that fails.
 #[track_caller]
@@ -110,7 +110,7 @@ fn a_second_process_is_turned_away_and_takes_nothing_from_the_first() {
     assert_eq!(code, 1);
     let said: Vec<&str> = err
         .lines()
-        .filter(|line| !line.contains(UNOPTIMISED))
+        .filter(|line| !line.contains(BUILD_WARNING))
         .collect();
     assert!(said[0].starts_with("error: ") && said.len() <= 2, "{err}");
     node.cli.run(&["status"]);
@@ -275,7 +275,7 @@ fn under_journald_a_line_carries_its_priority_and_no_time() {
     let node = Node::dev_in(home, &[("JOURNAL_STREAM", &stream)]);
     for line in node.log().lines() {
         assert!(
-            line.starts_with(if line.contains(UNOPTIMISED) {
+            line.starts_with(if line.contains(BUILD_WARNING) {
                 "<4>troupe"
             } else {
                 "<6>troupe"

@@ -7,7 +7,8 @@
 
 use super::header::JournalHeader;
 use super::{JournalFile, SECTOR_BYTES, write_zeros};
-use rustix::fs::{Advice, fadvise, statvfs};
+use crate::platform;
+use rustix::fs::statvfs;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -35,8 +36,8 @@ impl DiskFile {
             .read(true)
             .write(true)
             .open(dir.join(NAME))?;
-        // No read-ahead: the replay asks for large pieces itself. The advice is optional.
-        let _ = fadvise(&file, 0, None, Advice::Random);
+        // No read-ahead: the replay asks for large pieces itself.
+        platform::disable_read_ahead(&file);
         Ok(DiskFile(file))
     }
 
@@ -88,6 +89,7 @@ impl JournalFile for DiskFile {
 mod tests {
     use super::*;
     use crate::journal::recovery;
+    use rustix::fs::{Advice, fadvise};
 
     const HEADER: JournalHeader = JournalHeader {
         environment: 1,

@@ -9,9 +9,9 @@
 //! waits.
 
 use super::databases::Databases;
+use crate::platform;
 use crate::rows::Keyspace;
 use heed::{DatabaseStat, Env, RoTxn, WithoutTls};
-use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io;
@@ -19,6 +19,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use troupe_base::limits::{STORE_GROWTH_BYTES, STORE_RESERVATION_BYTES};
+use troupe_base::platform::IS_PORTABLE;
 
 /// A handle for growing the data file. LMDB has its own.
 #[derive(Debug)]
@@ -52,7 +53,8 @@ impl DataFile {
         Ok(DataFile {
             file,
             reserved_bytes,
-            can_reserve: AtomicBool::new(true),
+            // The portable code never can, which is no reason for a warning.
+            can_reserve: AtomicBool::new(!IS_PORTABLE),
         })
     }
 
@@ -69,12 +71,7 @@ impl DataFile {
         let mut outcome = Err(Errno::NOSPC);
         // Rounds up if there is space, to avoid a system call every few rows.
         for upto in [bytes.next_multiple_of(STORE_RESERVATION_BYTES), bytes] {
-            outcome = fallocate(
-                &self.file,
-                FallocateFlags::KEEP_SIZE,
-                reserved,
-                upto - reserved,
-            );
+            outcome = platform::preallocate(&self.file, reserved, upto - reserved);
             if outcome.is_ok() {
                 self.reserved_bytes.fetch_max(upto, Ordering::Relaxed);
             }

@@ -4,6 +4,7 @@
 use super::OpenError;
 use super::data_file::{DataFile, PageUse};
 use super::databases::{Databases, open_environment};
+use crate::platform;
 use crate::rows::{Keyspace, RowChange};
 use heed::{Env, MdbError, PutFlags, RwTxn, WithoutTls};
 use std::path::{Path, PathBuf};
@@ -70,7 +71,8 @@ impl Destination {
         loop {
             let committed = self.env.write_txn().and_then(|mut txn| {
                 write(&self.tables, &mut txn)?;
-                txn.commit()
+                txn.commit()?;
+                platform::flush_root(&self.env)
             });
             match committed {
                 Ok(()) => return Ok(self),

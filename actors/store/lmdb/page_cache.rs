@@ -10,13 +10,13 @@
 
 use super::databases::name_of;
 use super::page::{Page, Root};
+use crate::platform;
 use crate::rows::Keyspace;
 use arc_swap::ArcSwap;
-use rustix::fs::{Advice, fadvise};
-use rustix::io::{Errno, ReadWriteFlags, preadv2};
+use rustix::io::Errno;
 use std::cell::Cell;
 use std::fs::File;
-use std::io::{self, IoSliceMut};
+use std::io;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -69,16 +69,10 @@ impl PageCache {
     /// For `dir/data.mdb`. The process may use `memory_bytes`.
     pub(super) fn open(dir: &Path, page_bytes: usize, memory_bytes: u64) -> io::Result<PageCache> {
         let file = File::open(dir.join("data.mdb"))?;
-        // Only a hint.
-        let _ = fadvise(&file, 0, None, Advice::Random);
+        platform::disable_read_ahead(&file);
 
         // Not every file system can tell whether a read would wait for the disk.
-        let tried = preadv2(
-            &file,
-            &mut [IoSliceMut::new(&mut [0])],
-            0,
-            ReadWriteFlags::NOWAIT,
-        );
+        let tried = platform::read_cached(&file, &mut [0], 0);
         let can_tell = matches!(tried, Ok(_) | Err(Errno::AGAIN));
 
         let cache = PageCache {
@@ -184,8 +178,7 @@ impl PageCache {
         let end = self.offset(pages.end);
         for at in (self.offset(pages.start)..end).step_by(READ_AHEAD_CALL_BYTES as usize) {
             let bytes = NonZeroU64::new((end - at).min(READ_AHEAD_CALL_BYTES));
-            // Only a hint.
-            let _ = fadvise(&self.file, at, bytes, Advice::WillNeed);
+            platform::prefetch(&self.file, at, bytes);
         }
     }
 
@@ -259,12 +252,7 @@ impl PageCache {
             return !self.is_cold();
         }
         let wanted = bytes.len();
-        let is_present = preadv2(
-            &self.file,
-            &mut [IoSliceMut::new(bytes)],
-            at,
-            ReadWriteFlags::NOWAIT,
-        ) == Ok(wanted);
+        let is_present = platform::read_cached(&self.file, bytes, at) == Ok(wanted);
         if !is_present {
             self.missed();
         }

@@ -7,7 +7,8 @@
 //! *In the map:* growing writes are refused if they would leave fewer free pages than the reserve.
 //! LMDB copies pages on write, so even a deletion needs free pages.
 
-use rustix::fs::{FallocateFlags, StatVfs, fallocate, statvfs};
+use crate::platform;
+use rustix::fs::{StatVfs, statvfs};
 use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -124,7 +125,7 @@ fn available(disk: &StatVfs) -> u64 {
 
 fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = File::create(path)?;
-    match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
+    match platform::allocate(&file, bytes) {
         Ok(()) => Ok(()),
         // Without preallocation the zeros must be written.
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => {

@@ -1,5 +1,6 @@
 //! What lies under TLS: the system's sockets, or those of the simulator.
 
+use crate::platform;
 use futures_util::future::BoxFuture;
 use rand::Rng;
 use std::io;
@@ -52,10 +53,7 @@ impl PeerSocket for TcpStream {
     }
 
     fn minimise_delay(&self) -> io::Result<()> {
-        // Some sandboxes lack the option. Links work without it.
-        #[cfg(target_os = "linux")]
-        let _ = socket2::SockRef::from(self)
-            .set_tcp_notsent_lowat(troupe_base::limits::SOCKET_UNSENT_BYTES_MAX);
+        platform::limit_unsent_bytes(self);
         self.set_nodelay(true)
     }
 

@@ -5,11 +5,11 @@
 //! descriptor. None is kept, so the disk can be unmounted.
 
 use crate::limits::OBJECT_BYTES_MAX;
+use crate::platform::path_of_open_folder;
 use crate::record::BackupTime;
 use object_store::{ObjectStore, ObjectStoreExt};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::UNIX_EPOCH;
@@ -154,7 +154,7 @@ impl Folder {
                 }
             })?;
 
-            let root = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
+            let root = path_of_open_folder(&opened, &folder.path);
             let is_own = match found(read(&root, MARKER))? {
                 Some(marker) => *folder.marker().get_or_insert_with(|| marker.clone()) == marker,
                 None => !is_known,

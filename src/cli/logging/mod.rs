@@ -82,6 +82,9 @@ pub(crate) fn start() {
     if !["", "text", "json"].contains(&format.as_str()) {
         log::warn!("TROUPE_LOG_FORMAT is `{format}`: it can be `text` or `json`");
     }
+    if troupe_base::platform::IS_PORTABLE {
+        log::warn!("this build runs the portable code, for development: production needs Linux");
+    }
     if cfg!(debug_assertions) {
         log::warn!(
             "this build is not optimised: for production, build with `--release --features jemalloc`"

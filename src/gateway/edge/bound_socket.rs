@@ -1,11 +1,11 @@
 //! Listening sockets.
 
 use super::stream::NOT_READ_ANSWER;
+use crate::platform;
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
-use std::num::NonZeroU32;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
@@ -41,7 +41,7 @@ impl AcceptGate {
     /// retry.
     pub(crate) fn stop_accepting(&self) {
         for socket in &self.sockets {
-            if let Err(error) = refuse_new_clients(socket) {
+            if let Err(error) = platform::refuse_new_clients(socket) {
                 log::warn!(
                     "clients that connect while the node stops may be reset: {error}. \
                      Linux 5.7 or later prevents that"
@@ -65,33 +65,11 @@ impl AcceptGate {
                 let _ = client.send(NOT_READ_ANSWER);
             }
 
-            // A socket that is shut down fails `accept`, which the server logs as an error. Its
-            // accepting thread may be late to pause, and does not tell when it has.
-            let refuses_already = matches!(socket.device_index_v4(), Ok(Some(_)));
-            if refuses_already {
-                continue;
-            }
-
-            // Systems that cannot do this close the socket when the server ends.
-            if let Err(error) = socket.shutdown(Shutdown::Read) {
+            if let Err(error) = platform::stop_listening(socket) {
                 log::debug!("a listening socket stays open until the server ends: {error}");
             }
         }
     }
-}
-
-/// Binds a listener to a network interface that does not exist, which needs no privilege.
-///
-/// The kernel then finds no listener for a new attempt, and refuses it. It looks up a handshake in
-/// progress by its addresses, not by the listener, so that one still enters the backlog.
-fn refuse_new_clients(socket: &Socket) -> io::Result<()> {
-    if socket.domain()? == Domain::UNIX {
-        return Ok(());
-    }
-
-    // On Linux this is `SO_BINDTOIFINDEX`, which applies to IPv6 too.
-    let absent_interface = NonZeroU32::new(i32::MAX.cast_unsigned());
-    socket.bind_device_by_index_v4(absent_interface)
 }
 
 /// Connections that wait to be accepted.

@@ -6,6 +6,7 @@ use super::limits::{
     UNAUTHENTICATED_DIVISOR, UNCOUNTED_DIVISOR,
 };
 use crate::budget::{Budget, BudgetExhausted, Payer, Share};
+use crate::platform;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -202,11 +203,11 @@ fn limit_of_at_least(needed: usize) -> Result<usize, TooFewDescriptors> {
 fn raise_limit() -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
-        current: limit.maximum,
+        current: platform::open_files_max(limit.maximum),
         maximum: limit.maximum,
     };
     let current = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => limit.maximum,
+        Ok(()) => raised.current,
         Err(error) => {
             log::warn!("the limit of open files cannot be raised: {error}");
             limit.current

@@ -11,6 +11,7 @@ use super::registry::Registry;
 use super::request::InProgress;
 use super::stream::Stream;
 use super::tls::{Certificate, HTTP2};
+use crate::platform;
 use crate::watchdog::{Beats, HTTP_WORKER};
 use actix_http::error::DispatchError;
 use actix_http::header::{CACHE_CONTROL, HeaderMap, HeaderName, HeaderValue};
@@ -454,7 +455,7 @@ fn set_dead_client_timeouts(stream: &TcpStream) {
         .with_interval(CLIENT_SILENCE / 4);
     let set = socket
         .set_tcp_keepalive(&keepalive)
-        .and_then(|()| socket.set_tcp_user_timeout(Some(CLIENT_SILENCE)))
+        .and_then(|()| platform::set_send_timeout(&socket, CLIENT_SILENCE))
         // Send small responses without delay.
         .and_then(|()| stream.set_nodelay(true));
     if let Err(error) = set {

@@ -1,10 +1,10 @@
 //! Reports on the store: its size, its journal, and its reads from the disk.
 
 use super::{WorkerId, of_worker, worker};
-use std::fs::read_to_string;
 use troupe_admin::JobReport;
 use troupe_admin::model::DiskReadsResp;
 use troupe_base::machine;
+use troupe_base::platform::process_file;
 use troupe_config::Bytes;
 use troupe_store::journalled::JournalStats;
 use troupe_store::lmdb::StoreStats;
@@ -165,12 +165,8 @@ pub(super) fn readers(pool: ReaderStats) -> JobReport {
 pub(crate) fn disk_reads(pool: ReaderStats) -> DiskReadsResp {
     DiskReadsResp {
         waits: Some(pool.reads),
-        major_faults: read_to_string("/proc/self/stat")
-            .ok()
-            .and_then(|stat| major_faults(&stat)),
-        bytes: read_to_string("/proc/self/io")
-            .ok()
-            .and_then(|io| read_bytes(&io)),
+        major_faults: process_file("stat").and_then(|stat| major_faults(&stat)),
+        bytes: process_file("io").and_then(|io| read_bytes(&io)),
     }
 }
 

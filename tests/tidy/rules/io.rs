@@ -6,6 +6,7 @@ use crate::source::Source;
 const SHELLS: &[&str] = &[
     "/actor.rs",
     "/clock.rs",
+    "/platform.rs",
     "/store/lmdb/",
     "/transactions/shell/",
     "/transport/tcp/",

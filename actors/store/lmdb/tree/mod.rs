@@ -15,6 +15,7 @@ use super::snapshot::LmdbSnapshot;
 use crate::epoch::{CloseEvidence, FileIdentity};
 use crate::integrity::{DamagedRows, lost_files, witness};
 use crate::keys::environment;
+use crate::platform;
 use crate::rows::{Keyspace, RowChange};
 use crate::tree::{SpaceNeed, Tree};
 use crate::{CommitError, Epoch, FailureCause, StoreError};
@@ -211,6 +212,7 @@ impl LmdbTree {
 
         txn.commit()
             .map_err(|error| self.classify_failed_commit(error))?;
+        platform::flush_root(&self.env)?;
         self.cache.committed();
         self.extend_to_root();
         Ok(())
