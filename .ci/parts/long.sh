@@ -105,7 +105,7 @@ long_tail() {
         skip "snapshots of a machine's memory" "they need x86-64, and QEMU, BusyBox and a kernel from apt"
         ignored=()
     fi
-    cargo test --workspace --test long_tail -- --nocapture --skip surge:: --skip new_users:: "${ignored[@]}"
+    cargo test --workspace --test long_tail -- --nocapture --skip surge:: --skip new_users:: --skip architectures:: "${ignored[@]}"
     cargo test --workspace --test long_tail -- --nocapture --test-threads 1 surge:: new_users::
 }
 

@@ -1,4 +1,5 @@
 # The gate for each change. For a tag, by hand, and once a week, also the programs of a release, and the long tier with them.
+# On macOS, the README's first command, and a newcomer's first steps with it.
 # The advisories each day, because they appear without any change here.
 name: CI
 on:
@@ -67,6 +68,17 @@ jobs:
           name: release
           path: target/artefacts
           if-no-files-found: error
+  macos:
+    if: github.event.schedule != '43 4 * * *'
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
+      - run: cargo build --locked
+      - run: tests/platforms/first-steps.sh target/debug
   advisories:
     if: github.event.schedule == '43 4 * * *'
     runs-on: ubuntu-24.04

@@ -14,6 +14,7 @@ mod machine;
 mod writers;
 
 mod absences;
+mod architectures;
 mod clones;
 mod damaged_replicas;
 mod flipped_bits;

@@ -181,6 +181,15 @@ impl Cluster {
         self.environment = usual;
     }
 
+    /// Like [`Cluster::start_node`], with another build from now on.
+    pub fn start_node_as(&mut self, at: usize, program: &Path) {
+        let member = &mut self.members[at];
+        let home = member.home.as_mut().expect("the node is not running");
+        home.hand_to(program);
+        program.clone_into(&mut member.cli.program);
+        self.start_node(at);
+    }
+
     /// Like [`Cluster::start_node`], with a configured replication factor that differs from the
     /// cluster's.
     pub fn start_node_configured(&mut self, at: usize, replication_factor: usize) {

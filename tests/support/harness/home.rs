@@ -31,6 +31,11 @@ impl Home {
         }
     }
 
+    /// Has another build run in this directory from now on.
+    pub fn hand_to(&mut self, program: &Path) {
+        program.clone_into(&mut self.program);
+    }
+
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
