@@ -1,7 +1,10 @@
 //! Calls that share a request, at a node whose answers the test writes by hand. The scripted
 //! behaviours have the bounds of a pipeline and its refusals.
 
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::mpsc;
+use std::task::Poll;
 use std::time::Duration;
 
 use base64::Engine;
@@ -328,4 +331,45 @@ fn a_runtime_that_stands_still_or_ends_strands_no_call_on_another() {
             assert!(lasting.block_on(call).unwrap_err().is_cancelled());
         }
     }
+}
+
+#[test]
+fn a_blocked_worker_thread_holds_up_no_call_that_is_being_gathered() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = builder.worker_threads(2).enable_all().build().unwrap();
+    let node = runtime.block_on(Node::start());
+    let bucket = node.bucket();
+
+    // One worker is kept busy at first, so that the other one gathers the calls.
+    let (is_busy, until_busy) = mpsc::channel();
+    let (release, until_released) = mpsc::channel();
+    runtime.spawn(async move {
+        is_busy.send(()).unwrap();
+        until_released.recv().unwrap();
+    });
+    until_busy.recv().unwrap();
+
+    let (_end, until_end) = mpsc::channel::<()>();
+    runtime.spawn(async move {
+        let items = bucket.partition("p");
+        let mut calls = Box::pin(join_all(["a", "b"].map(|sk| items.get(sk))));
+        // This task goes to the back of the worker's queue, behind the attempts of its calls.
+        let mut has_begun = false;
+        poll_fn(|context| {
+            if std::mem::replace(&mut has_begun, true) {
+                return Poll::Ready(());
+            }
+            assert!(calls.poll_unpin(context).is_pending());
+            context.waker().wake_by_ref();
+            Poll::Pending
+        })
+        .await;
+
+        release.send(()).unwrap();
+        until_end.recv().unwrap_err();
+    });
+
+    let arrival = async { tokio::time::timeout(limits::DEADLINE, node.accept()).await };
+    let request = runtime.block_on(arrival).unwrap();
+    assert_eq!(request.target(), "/b?pipeline=");
 }

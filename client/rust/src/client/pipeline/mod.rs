@@ -9,15 +9,18 @@
 //! another to be made, and a paused clock stops nothing.
 //!
 //! A queue belongs to one runtime. If it were shared, a runtime that ends, or that nobody drives,
-//! would hold the calls of the others.
+//! would hold the calls of the others. Within a runtime, any worker thread can run the queue's task,
+//! so one that is blocked holds no call.
 
 mod request;
 mod wire;
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::mem;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::runtime::{self, Handle};
@@ -32,6 +35,10 @@ use crate::error::Error;
 use crate::retry::Safety;
 use crate::trace::{self, TraceSource};
 use crate::{limits, outage};
+
+/// How often the other ready tasks run before a queue closes. From an answer to its caller's next
+/// entry, three tasks run: the old attempt, the caller, and the new attempt.
+const GATHERING_TURNS: u32 = 3;
 
 /// Which of the calls that may share a request do so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -228,7 +235,9 @@ impl K2vClient {
         mut queue: mpsc::UnboundedReceiver<Entry>,
     ) {
         // The answers of one pipeline wake many callers, whose next calls belong together again.
-        tokio::task::yield_now().await;
+        for _ in 0..GATHERING_TURNS {
+            let_ready_tasks_run().await;
+        }
         queue.close();
 
         let mut entries = Vec::with_capacity(queue.len());
@@ -248,6 +257,23 @@ impl K2vClient {
             }
         }
     }
+}
+
+/// Puts the present task at the back of its worker's run queue, from which other workers can steal.
+///
+/// `tokio::task::yield_now` would put it on a list that only this worker reads. If the worker's next
+/// task blocked, as a password hash does, all calls of the runtime would wait in the open queue.
+async fn let_ready_tasks_run() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if has_yielded {
+            return Poll::Ready(());
+        }
+        has_yielded = true;
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// Divides entries into requests that a node accepts.
