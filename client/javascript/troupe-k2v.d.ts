@@ -54,10 +54,11 @@ export interface BucketOptions {
   /** How long a node may be silent before an attempt fails: 30 unless given, at most a day. */
   timeoutSeconds?: number
   /**
-   * For how long a write with a request id is repeated, beyond any `wait`: 60 unless given, at most
-   * 600. The first node gets a quarter of it to answer. All writes have an id, except `insert`,
-   * `resolve`, `deleteRange`, `delete` with a token, and `write` without a condition. It also
-   * bounds how long any call waits beyond a rate limit.
+   * For how long a call may go on while no node makes progress, beyond any `wait`: 60 unless given,
+   * at most 600. It covers repetitions, rate limits and the wait behind other calls, but not polls
+   * and watches. A write with a request id is repeated until then, and its first node gets a quarter
+   * of it to answer. All writes have an id, except `insert`, `resolve`, `deleteRange`, `delete` with
+   * a token, and `write` without a condition.
    */
   deadlineSeconds?: number
   /** Returns the W3C trace context of a call, for the nodes' logs. */

@@ -19,6 +19,7 @@ import { after, backoff, clamp, pause } from './time.js'
  */
 export class Attempts {
   count = 0
+  beganAt = performance.now()
   /** The error of an attempt that may have been applied. */
   unknown
   #call
@@ -26,7 +27,7 @@ export class Attempts {
   /** How long the call may take without any fault. */
   #waitMs
   #shareMs = Infinity
-  #end = Infinity
+  #end
   #corrections = 0
   /**
    * Whether a request with an id has left this machine. From then on only the deadline ends its
@@ -35,16 +36,42 @@ export class Attempts {
   #isPending = false
 
   constructor(call, timeoutMs, deadlineMs) {
-    this.#waitMs = (call.waitMs ?? 0) + uploadMs(call)
+    this.#waitMs = call.waitMs ?? 0
     if (call.safety === IDENTIFIED_WRITE) {
       this.#shareMs = Math.max(deadlineMs * ATTEMPT_TIME.share, ATTEMPT_TIME.shortestMs)
-      this.#end = performance.now() +
-        Math.min(deadlineMs + this.#waitMs, DEADLINE_SECONDS.longest * 1000)
     }
+    // A poll or a watch is silent by design, so its timeout and its attempts bound it instead.
+    const isBounded = call.safety === IDENTIFIED_WRITE || !call.waitMs
+    this.#end = isBounded ? this.beganAt + deadlineMs + this.#waitMs : Infinity
     // The last attempt needs its share too: a write that is cut short has an unknown outcome.
     this.throttle = new Throttle(performance.now() + deadlineMs * (1 - ATTEMPT_TIME.share))
     this.#call = call
     this.#timeoutMs = timeoutMs
+  }
+
+  /** Call it before the first attempt, once the call has its id and so its body. */
+  begin() {
+    this.#waitMs += uploadMs(this.#call)
+    this.#end += uploadMs(this.#call)
+    if (this.#call.safety === IDENTIFIED_WRITE) {
+      this.#end = Math.min(this.#end, after(DEADLINE_SECONDS.longest))
+    }
+  }
+
+  /** Waits for a place in the line. False if the deadline passes there. */
+  async enter(line, progress, isRetry) {
+    const queuedAt = performance.now()
+    const excusedMs = () => Math.max(0, progress.latest() - queuedAt)
+    const timeLeftMs = () => this.#end + excusedMs() - performance.now()
+    if (!await line.enter(this.#call, { signal: this.#call.signal, isRetry, timeLeftMs })) {
+      this.#end = -Infinity
+      return false
+    }
+
+    const ms = excusedMs()
+    this.#end += ms
+    this.throttle.until += ms
+    return true
   }
 
   /** How long the node of the next attempt may be silent. */
@@ -106,18 +133,18 @@ export class Attempts {
 
 /** The pauses after 429s. None ends after `until`, a time of `performance.now`. */
 export class Throttle {
-  #until
+  until
   #refusals = 0
 
   constructor(until) {
-    this.#until = until
+    this.until = until
   }
 
   /** False at once if `error` is no 429, or asks for more time than is left. */
   async waitOut(error, signal) {
-    if (!(error instanceof SlowDown) || after(error.retryAfter) > this.#until) return false
+    if (!(error instanceof SlowDown) || after(error.retryAfter) > this.until) return false
     await pause(error.retryAfter * 1000, signal)
-    const longest = Math.min(THROTTLE_SPREAD_MS.longest, this.#until - performance.now())
+    const longest = Math.min(THROTTLE_SPREAD_MS.longest, this.until - performance.now())
     await backoff(++this.#refusals, { ...THROTTLE_SPREAD_MS, longest }, signal)
     return true
   }

@@ -32,7 +32,7 @@ import {
   WAITED_MIN_MS,
   WATCH_SILENCE_MAX_MS,
 } from './limits.js'
-import { Line } from './line.js'
+import { Line, LineProgress } from './line.js'
 import { waits } from './outage.js'
 import { Pipeliner } from './pipeline.js'
 import { canonicalQuery, Signer } from './signer.js'
@@ -61,8 +61,7 @@ export class Caller {
   #clockOffsetMs = 0
   /** Once a node has answered, a refused connection is an outage, and not a wrong address. */
   #knowsCluster = false
-  /** When a node last answered. */
-  #servedAt = -Infinity
+  #progress = new LineProgress()
   #line = new Line()
   /** For calls that renew or end a lease, which could run out behind a burst of other calls. */
   #leaseLine = new Line()
@@ -206,30 +205,20 @@ export class Caller {
     call.signal?.throwIfAborted()
 
     const line = this.#lineOf(call)
+    const deadlineMs = (call.deadlineSeconds ?? this.#deadlineSeconds) * 1000
+    const attempts = new Attempts(call, this.#timeoutMs, deadlineMs)
     try {
-      if (line && !line.tryEnter(call)) await this.#awaitAdmission(line, call)
+      const mustWait = line && !line.tryEnter(call)
+      if (mustWait && !await attempts.enter(line, this.#progress, false)) {
+        throw new Unavailable('nothing was sent: no node has answered the calls before this one')
+      }
       wait?.noteAdmission()
-      const result = await this.#repeat(call, attempt, wait)
+      const result = await this.#repeat(call, attempt, attempts, wait)
       wait?.noteOutcome()
       return result
     } finally {
       line?.leave(call)
     }
-  }
-
-  async #awaitAdmission(line, call) {
-    const queuedAt = performance.now()
-    await line.enter(call, { signal: call.signal })
-
-    // Otherwise the line would grow throughout an outage, and send stale writes after it.
-    const silenceMs = performance.now() - Math.max(queuedAt, this.#servedAt)
-    if (silenceMs > this.#deadlineMs(call)) {
-      throw new Unavailable('nothing was sent: no node has answered the calls before this one')
-    }
-  }
-
-  #deadlineMs(call) {
-    return (call.deadlineSeconds ?? this.#deadlineSeconds) * 1000
   }
 
   /** A call that waits for a change has none, because it would keep the others out. */
@@ -245,14 +234,13 @@ export class Caller {
     Object.assign(call, call.withId(call.id))
   }
 
-  async #repeat(call, attempt, wait) {
+  async #repeat(call, attempt, attempts, wait) {
     const line = this.#lineOf(call)
-    const reenter = () => line?.enter(call, { signal: call.signal, isRetry: true })
+    const reenter = () => line && attempts.enter(line, this.#progress, true)
     this.#identify(call)
-    const deadlineMs = this.#deadlineMs(call)
-    const attempts = new Attempts(call, this.#timeoutMs, deadlineMs)
+    attempts.begin()
     wait?.prolong(uploadMs(call))
-    if (this.#isSurveyDue()) await this.#survey(call.signal)
+    if (this.#isSurveyDue()) await this.#survey(call.signal, attempts.allow(PROBE_TIMEOUT_MS))
 
     for (;;) {
       let endpoint = this.#current
@@ -261,11 +249,13 @@ export class Caller {
       if (attempts.count || call.isSentOnce) {
         call.staysUntil = performance.now() + uploadMs(call)
       }
+      if (uploadMs(call)) this.#progress.noteUpload(attempts.beganAt, uploadMs(call))
       let credentials = this.#atHand
       try {
         credentials ??= await this.credentials(attempts.allow(this.#timeoutMs), call.signal)
         if (!isMovable(call) && this.#isSilent(endpoint, SILENCE_MAX_MS)) {
-          endpoint = await this.#findAnswering(endpoint, call.signal)
+          const timeoutMs = attempts.allow(PROBE_TIMEOUT_MS)
+          endpoint = await this.#findAnswering(endpoint, call.signal, timeoutMs)
         }
         return await attempt(endpoint, attempts)
       } catch (error) {
@@ -328,7 +318,7 @@ export class Caller {
     waits.get(call.signal)?.noteAttempt(exchange)
     await exchange.send()
     try {
-      return await exchange.answer()
+      return await exchange.answer(call.isProbe ? undefined : this.#progress)
     } catch (error) {
       throw error === call.signal?.reason ? error : inAnswer(exchange.response, error)
     }
@@ -343,6 +333,7 @@ export class Caller {
       }
       const result = parsing(call, () => parse(answer))
       this.#noteNode(answer.headers)
+      if (!call.isProbe) this.#progress.noteService()
       return result
     } catch (error) {
       throw inAnswer(answer, error)
@@ -352,12 +343,12 @@ export class Caller {
   #refusal(call, answer) {
     const error = refusal(call, answer)
     if (error.code !== FOREIGN) this.#noteNode(answer.headers)
+    if (!call.isProbe && !isTransient(error)) this.#progress.noteService()
     return error
   }
 
   /** Learns from an answer that is known to be a node's. */
   #noteNode(headers) {
-    this.#servedAt = performance.now()
     this.#knowsCluster = true
     const date = headers.get('date')
     const skew = date ? Date.parse(date) - this.now() : 0
@@ -379,11 +370,12 @@ export class Caller {
     return endpoint !== (await this.#findAnswering(endpoint, signal).catch(() => endpoint))
   }
 
-  async #findAnswering(first, signal) {
+  async #findAnswering(first, signal, timeoutMs = PROBE_TIMEOUT_MS) {
     const winner = await this.#race(
       [...new Set([first, this.#current, ...this.#endpoints])],
       HEAD_START_MS.silent,
       signal,
+      timeoutMs,
     )
     if (winner === first) return first
     this.avoid(first)
@@ -397,22 +389,21 @@ export class Caller {
   }
 
   /** Moves to the nearest endpoint. */
-  async #survey(signal) {
+  async #survey(signal, timeoutMs) {
     this.#surveyedAt = performance.now()
     this.#surveyPauseMs = Math.min(this.#surveyPauseMs * 2, SURVEY_PAUSE_MAX_MS)
-    this.#current = await this.#race(this.#endpoints, HEAD_START_MS.nearest, signal).catch(() =>
-      this.#current
-    )
+    this.#current = await this.#race(this.#endpoints, HEAD_START_MS.nearest, signal, timeoutMs)
+      .catch(() => this.#current)
   }
 
   /**
    * Probes endpoints with staggered starts, and returns the first that answers. Otherwise it throws
    * the first one's error.
    */
-  async #race(endpoints, headStartMs, callerSignal) {
+  async #race(endpoints, headStartMs, callerSignal, allowedMs) {
     const over = new AbortController()
     const probe = { ...search([], over.signal), isProbe: true }
-    const timeoutMs = Math.min(this.#timeoutMs, PROBE_TIMEOUT_MS)
+    const timeoutMs = Math.min(this.#timeoutMs, allowedMs)
     const ask = async (endpoint) => {
       try {
         const answer = await this.#askAlone(endpoint, probe, timeoutMs)

@@ -64,14 +64,17 @@ export class Exchange {
     }
   }
 
-  /** The status, the headers and the whole body. */
-  async answer() {
+  /** The status, the headers and the whole body, whose arrival it notes in `progress`. */
+  async answer(progress = undefined) {
     const { ok, status, headers } = this.response
     // Refusals and a portal's pages may go on for as long as an outage does.
     const isOutcome = ok && headers.get('content-type')?.startsWith('application/json')
     let text = ''
     for (let chunk; (chunk = await this.read()) !== undefined;) {
-      if (isOutcome) waits.get(this.#call.signal)?.prolong(0)
+      if (isOutcome) {
+        waits.get(this.#call.signal)?.prolong(0)
+        progress?.noteService()
+      }
       text += chunk
       if (text.length <= RESPONSE_BYTES_MAX) continue
       this.close()

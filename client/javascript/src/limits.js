@@ -10,8 +10,8 @@ export const UPLOAD_BYTES_PER_SECOND_MIN = 8 << 10
 /** How long a probe may take: long enough for one lost SYN. */
 export const PROBE_TIMEOUT_MS = 3_000
 /**
- * How long a call with a request id is repeated unless it is told, and how long the cluster keeps
- * its outcome.
+ * How long a call may take while no node makes progress, unless it is told, and how long the cluster
+ * keeps the outcome of a request id.
  */
 export const DEADLINE_SECONDS = { usual: 60, longest: 600 }
 /**

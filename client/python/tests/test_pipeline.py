@@ -86,8 +86,8 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
                 body = await reader.readexactly(int(message_from_bytes(head).get("content-length", 0)))
                 self.requests.put_nowait(Request(first.decode().split()[1], body, writer))
 
-    def open(self, deadline: float = 600, **options: Any) -> k2v.AsyncBucket:
-        kv = k2v.AsyncBucket("b", self.endpoint, KEY, timeout=600, deadline=deadline, **options)
+    def open(self, **options: Any) -> k2v.AsyncBucket:
+        kv = k2v.AsyncBucket("b", self.endpoint, KEY, timeout=600, deadline=600, **options)
         self.addAsyncCleanup(kv.aclose)
         return kv
 
@@ -212,12 +212,16 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
             self.assertEqual(await self.outcomes(calls), [0, 1])
 
     @mock.patch("troupe_k2v._limits.ATTEMPTS_MAX", 1)
+    @mock.patch("troupe_k2v._limits.ATTEMPTS_PER_DEADLINE", 6000)
     async def test_the_timeout_of_a_write_costs_a_read_no_attempt(self) -> None:
-        items = self.open(deadline=0.01)["p"]
-        write, read = self.start(items.incr("n"), items.get_many(["a"]))
-        await self.request()
-        await self.serve(1)
-        self.assertEqual((await self.outcomes([write]), len(await read)), ([k2v.OutcomeUnknown], 1))
+        write, read = self.start(self.items.incr("n"), self.items.get_many(["a"]))
+        self.assertEqual(len((await self.request()).entries), 2)
+
+        # The write times out and is repeated. Only the read gets an answer.
+        while b'"get"' not in (repetition := await self.request()).body:
+            pass
+        repetition.serve()
+        self.assertEqual((len(await read), write.done()), (1, False))
 
     async def test_the_calls_of_an_adapter_know_whether_they_were_sent(self) -> None:
         calls = self.additions(2, with_deadline(self.kv, 2))

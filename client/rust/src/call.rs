@@ -54,6 +54,8 @@ pub struct Call {
     pub(crate) line: Line,
     /// Whether it is a ReadItem or a Transact, the calls that a pipeline can carry.
     pub(crate) is_item_or_transaction: bool,
+    /// Whether it only asks if a server responds.
+    pub(crate) is_probe: bool,
     /// The id of the request that this call repeats, of which a copy may have been applied.
     pub(crate) repeated_id: Option<String>,
 }
@@ -275,6 +277,7 @@ impl Call {
         let mut call = Self::new(Method::GET, path, Safety::Read);
         call.accept = Some(ANY_VALUES);
         call.query = query([("sort_key", PROBE_KEY)]);
+        call.is_probe = true;
         call
     }
 
@@ -398,6 +401,7 @@ impl Call {
             patience: None,
             line: Line::Usual,
             is_item_or_transaction: false,
+            is_probe: false,
             repeated_id: None,
         }
     }

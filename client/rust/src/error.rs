@@ -83,8 +83,8 @@ pub enum Error {
         /// The time allowed.
         after: Duration,
     },
-    /// The wait for a lock or a job ended before its request had its turn among the client's
-    /// [calls](limits::CALLS_MAX).
+    /// The call's [deadline](crate::RetryPolicy::deadline), or the wait for a lock or a job, ended
+    /// before the request had its turn among the client's [calls](limits::CALLS_MAX).
     #[error(
         "the request was still in line behind {} other calls of this client",
         limits::CALLS_MAX
@@ -368,6 +368,12 @@ impl Error {
     /// Whether another node of the same cluster might have answered.
     pub(crate) fn is_endpoint_failure(&self) -> bool {
         self.failure() != Failure::Final
+    }
+
+    /// Whether no node has served the attempt. A refusal is a service.
+    pub(crate) fn is_outage(&self) -> bool {
+        self.class() == ErrorClass::Unavailable
+            && !matches!(self, Self::SlowDown(_) | Self::InsufficientStorage(_))
     }
 
     /// Whether the error is transient: caused by the server and not by the request, so that waiting

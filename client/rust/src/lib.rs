@@ -111,8 +111,8 @@
 //! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the nearest
 //! healthy one, and calls that may be retried fail over to the next one at once.
 //!
-//! Every attempt has a timeout, and every response a size limit ([`limits`]). [`ClientBuilder`]
-//! changes both.
+//! Every call has a [deadline](RetryPolicy::deadline), every attempt a timeout, and every response a
+//! size limit ([`limits`]). [`ClientBuilder`] changes them.
 //!
 //! # Keys
 //! Keys are any non-empty text: `a//b`, `a/../b`, `%2F`, quotes, line feeds. They are encoded so

@@ -57,8 +57,8 @@ pub const PIPELINE_END_MAX: Duration = Duration::from_secs(1);
 /// How long calls travel alone to an endpoint that has refused a pipeline. It may be upgraded.
 pub const PIPELINE_PAUSE: Duration = Duration::from_secs(10);
 
-/// How long a write with a request id is repeated: enough for a cluster to restart. The caller then
-/// sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
+/// How long a call may take while no node makes progress: enough for a cluster to restart. The
+/// caller then sees the last error, or [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// How long servers promise to know the outcome of a request id. A later deadline is cut to this.

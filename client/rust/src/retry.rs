@@ -42,13 +42,19 @@ pub enum RepeatWrites {
 pub struct RetryPolicy {
     /// The total number of attempts; 1 means no retries of any call.
     pub attempts_max: u32,
-    /// How long a transaction, take or conditional write may last, besides the time that it was
-    /// asked to wait: by default a minute, and at most ten. These carry a request id. They are
-    /// repeated until this deadline, beyond `attempts_max`, unless no copy can be sent and the
-    /// client has never had an answer.
+    /// How long a call may take while no node makes progress: by default a minute. It covers all
+    /// attempts, the pauses between them, and the pauses after being told to [slow
+    /// down](crate::Error::SlowDown). It grows [with the size of the
+    /// request](limits::UPLOAD_BYTES_PER_S_MIN), and does not cut off an answer that is arriving.
     ///
-    /// It also bounds how long any call waits when it is told to [slow
-    /// down](crate::Error::SlowDown).
+    /// The wait [in line](limits::CALLS_MAX) counts only since a node last served one of the
+    /// client's calls, so a long line to a healthy store fails no call. Polls and watches are silent
+    /// by design, and have their own timeouts instead.
+    ///
+    /// Transactions, takes and conditional writes carry a request id. They are repeated until this
+    /// deadline, beyond `attempts_max`, unless no copy can be sent and the client has never had an
+    /// answer. A take gets the time that it was asked to wait besides. Their deadline is at most ten
+    /// minutes.
     pub deadline: Duration,
     /// The longest pause before the first retry.
     pub backoff_base: Duration,

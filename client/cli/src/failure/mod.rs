@@ -249,7 +249,7 @@ impl From<&Error> for Exit {
             | Error::Tls { .. }
             | Error::InvalidResponse(..)
             | Error::Disconnected(..) => Self::Unavailable,
-            Error::Timeout { .. } => Self::Timeout,
+            Error::Timeout { .. } | Error::Busy => Self::Timeout,
             Error::InvalidArgument(_) | Error::InvalidToken(_) => Self::Usage,
             // Errors that later versions of the library add.
             _ => Self::Other,

@@ -86,8 +86,9 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
                 elif not isinstance(effect, Admit):
                     result = await _perform(state.loop, caller, effect)
                 elif effect.line and not admitted:
-                    await _within(effect.timeout, lines[effect.line].acquire())
-                    admitted = effect.line
+                    has_place = await _within(effect.timeout, _enter(state.loop, lines[effect.line], effect))
+                    admitted = effect.line if has_place else None
+                    result = not has_place
             except OSError as error:
                 effect = operation.throw(error)
             else:
@@ -98,6 +99,32 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
         if admitted:
             lines[admitted].release()
     return effect
+
+
+async def _enter(loop: asyncio.AbstractEventLoop, line: asyncio.Semaphore, effect: Admit) -> bool:
+    """False if the call's time has run out in the line."""
+    if not line.locked():
+        return await line.acquire()
+    timer: asyncio.TimerHandle
+
+    def check() -> None:
+        nonlocal timer
+        if seconds := effect.time_left():
+            timer = loop.call_later(seconds, check)
+        else:
+            limit.reschedule(0)
+
+    timer = loop.call_later(effect.time_left(), check)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(None) as limit:
+            try:
+                await line.acquire()
+            finally:
+                timer.cancel()
+        if effect.time_left():
+            return True
+        line.release()
+    return False
 
 
 async def _perform(loop: asyncio.AbstractEventLoop, caller: Caller, effect: Effect) -> object:

@@ -62,8 +62,9 @@ class BaseBucket:
         once in ten seconds, because their key may have been replaced. It runs in a thread of its own, and is
         awaited for at most `timeout`. It raises `Denied` if the user is to get none; other failures are `Unavailable`.
 
-        `deadline` is how long a transaction, a conditional write or a take is repeated, at most ten minutes. The time
-        that a take is asked to wait does not count. It also bounds how long any call waits beyond a rate limit.
+        `deadline` is how long a call may go on while no node makes progress, at most ten minutes. It covers
+        repetitions, rate limits and the wait behind other calls, but not polls, watches, or the time that a take is
+        asked to wait. A transaction, a conditional write or a take is repeated until then.
 
         `traceparent` is called for each attempt, and returns the W3C trace context for the nodes' logs, or `None`.
 

@@ -89,7 +89,7 @@ class Call:
     cut_short: Callable[[], Any] | None = None
     """Gives the result if renewable credentials end during that wait. A copy would wait anew, and not for the rest."""
     deadline: float | None = None
-    """For how many seconds an identified write is repeated, in place of the bucket's setting."""
+    """For how many seconds the call may go on without progress, in place of the bucket's setting."""
     is_repeated: bool = True
     """If not, the first failure is final."""
     line: Line = Line.USUAL
@@ -178,12 +178,12 @@ class Throttle:
     """The pauses after 429s. None ends after the monotonic clock shows `until`."""
 
     def __init__(self, until: float) -> None:
-        self._until = until
+        self.until = until
         self._refusals = 0
 
     def wait_out(self, error: K2VError) -> Steps[bool]:
         """False at once if `error` is no 429, or asks for more time than is left."""
-        if not isinstance(error, SlowDown) or (spare := self._until - time.monotonic() - error.retry_after) < 0:
+        if not isinstance(error, SlowDown) or (spare := self.until - time.monotonic() - error.retry_after) < 0:
             return False
         self._refusals += 1
         spread = backoff(self._refusals, limits.THROTTLE_SPREAD_BASE, min(spare, limits.BACKOFF_MAX))
@@ -219,6 +219,26 @@ class Reporter:
             yield pause
 
 
+class LineProgress:
+    """When the calls of a bucket last made progress. Until then, the wait in line does not count against a deadline."""
+
+    def __init__(self) -> None:
+        self._served_at = -math.inf
+        self._uploads_until = -math.inf
+
+    def note_service(self) -> None:
+        """A node has sent the outcome of a call, or a part of it. A 5xx or a probe's answer is none."""
+        self._served_at = time.monotonic()
+
+    def note_upload(self, call_began_at: float, seconds: float) -> None:
+        """Buffers on the way hide the progress of an upload, so it is assumed for `seconds`."""
+        # Not from now, or else each upload to a silent store would excuse the next one.
+        self._uploads_until = max(self._uploads_until, max(call_began_at, self._served_at) + seconds)
+
+    def latest(self) -> float:
+        return max(self._served_at, min(self._uploads_until, time.monotonic()))
+
+
 class Attempts:
     """The failed attempts of one call. It decides whether another follows, and which error the caller sees."""
 
@@ -233,21 +253,42 @@ class Attempts:
         self._timeout = timeout
         self._share = deadline / limits.ATTEMPTS_PER_DEADLINE
         self._waits = call.waits + call.upload_time
-        self._ends_at = time.monotonic() + min(deadline + self._waits, limits.DEADLINE_MAX)
+        self._began_at = time.monotonic()
+        self._ends_at = self._began_at + deadline + self._waits
+        if self._has_id:
+            self._ends_at = min(self._ends_at, self._began_at + limits.DEADLINE_MAX)
+        elif call.waits:
+            # A poll or a watch is silent by design, so its timeout and its attempts bound it.
+            self._ends_at = math.inf
         self._last: K2VError | None = None
         self._unsettled_before = call.unsettled.request_id if call.unsettled else None
         # The last attempt needs its share too: a write that is cut short has an unknown outcome.
         self.throttle = Throttle(time.monotonic() + deadline - self._share)
 
+    def admit(self, line: Line | None, progress: LineProgress) -> Steps[None]:
+        """Waits for a place in the line, and raises if the deadline passes there."""
+        queued_at = time.monotonic()
+
+        def excused() -> float:
+            return max(0, progress.latest() - queued_at)
+
+        has_given_up = yield Admit(line, lambda: max(0, self._ends_at + excused() - time.monotonic()))
+        if has_given_up:
+            raise Unavailable("no node has answered in time, and the call was still in line behind others")
+
+        seconds = excused()
+        self._ends_at += seconds
+        self.throttle.until += seconds
+        if self._call.upload_time:
+            progress.note_upload(self._began_at, self._call.upload_time)
+
     def timeout(self) -> float:
         """How long the node of the next attempt may be silent."""
-        timeout = self._timeout + self._waits
-        if not self._has_id:
-            return timeout
-        return min(timeout, max(limits.ATTEMPT_TIMEOUT_MIN, min(self._share + self._waits, self.remaining())))
+        allowed = min(self._share + self._waits, self.remaining()) if self._has_id else self.remaining()
+        return min(self._timeout + self._waits, max(limits.ATTEMPT_TIMEOUT_MIN, allowed))
 
     def pause(self) -> Pause:
-        longest = min(limits.BACKOFF_MAX, self.remaining()) if self._has_id else limits.BACKOFF_MAX
+        longest = min(limits.BACKOFF_MAX, self.remaining())
         return replace(backoff(self.failures, limits.BACKOFF_BASE, longest), cause=self._last)
 
     def withdraw_if_refused(self, error: K2VError) -> None:
@@ -273,9 +314,11 @@ class Attempts:
         raise error
 
     def _may_repeat(self, knows_cluster: bool) -> bool:
+        if not self.remaining():
+            return False
         has_attempts = self.failures < limits.ATTEMPTS_MAX
         if self._has_id:
-            return self.remaining() > 0 and (self.was_received or knows_cluster or has_attempts)
+            return self.was_received or knows_cluster or has_attempts
         return has_attempts and not (self.unknown and self._call.safety is Safety.SINGLE_WRITE)
 
     def remaining(self) -> float:
@@ -324,6 +367,7 @@ class Caller:
             raise InvalidRequest("deadline must be at most ten minutes: a cluster forgets a request id after that")
         # Once a node has answered, a refused connection is an outage, and not a wrong address.
         self._knows_cluster = False
+        self._progress = LineProgress()
         self._clock_offset = 0.0
         # Kept apart, so that the `Date` of a proxy with a wrong clock spoils no signature.
         self._date_offset = 0.0
@@ -357,7 +401,8 @@ class Caller:
             # An upload on a slow link can look like a frozen node, so after a failure it gets its time.
             stays = call.upload_time if attempts.failures else 0
             with (yield from self._send(endpoint, call, attempts.timeout(), stays)) as connection:
-                return self._accept(call, (yield from read_answer(call, connection)), parse)
+                answer = yield from read_answer(call, connection, self._progress)
+                return self._accept(call, answer, parse)
 
         return self._repeat(call, attempt)
 
@@ -418,15 +463,15 @@ class Caller:
         """`attempt` sends one copy of the call."""
         # A call that waits for a change gives up the place of an earlier one, such as the refused claim of a lock.
         line = None if call.waits else call.line
+        attempts = Attempts(call, self._timeout, call.deadline or self._deadline)
         # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
-        yield Admit(line)
+        yield from attempts.admit(line, self._progress)
         # Each pause gives up the place, also one for the credentials of a probe.
         may_have_paused = False
         if self._is_survey_due():
             yield from self._survey()
             may_have_paused = True
 
-        attempts = Attempts(call, self._timeout, call.deadline or self._deadline)
         self._identify(call, attempts)
         if call.upload_time:
             yield Progress(call.upload_time)
@@ -436,7 +481,7 @@ class Caller:
                 credentials = self.credentials.held
                 if may_have_paused or not credentials:
                     credentials = yield from self.credentials.get(min(self._timeout, attempts.timeout()))
-                    yield Admit(line)
+                    yield from attempts.admit(line, self._progress)
                 if len(self._endpoints) > 1:
                     endpoint = yield from self._endpoint_for(call, attempts)
 
@@ -571,12 +616,16 @@ class Caller:
         except PARSE_ERRORS as error:
             raise garbled(call, answer.headers, error) from error
         self._note_node(answer.headers)
+        if call is not PROBE:
+            self._progress.note_service()
         return result
 
     def _refusal(self, call: Call, answer: Answer) -> K2VError:
         error = _classify(call, answer)
         if error.code != FOREIGN:
             self._note_node(answer.headers)
+            if call is not PROBE and not is_transient(error):
+                self._progress.note_service()
         return in_answer(answer.headers, error)
 
     def _send(self, endpoint: Endpoint, call: Call, timeout: float, stays: float = 0) -> Steps[Connection]:
@@ -669,15 +718,18 @@ def garbled(call: Call, headers: Mapping[str, str], error: Exception) -> K2VErro
     return in_answer(headers, _lost(call, f"the answer is not what a Troupe node sends: {error!r}", FOREIGN))
 
 
-def read_answer(call: Call, connection: Connection) -> Steps[Answer]:
+def read_answer(call: Call, connection: Connection, progress: LineProgress | None = None) -> Steps[Answer]:
     headers, body = connection.response.headers, bytearray()
     # Probes, refusals and a portal's pages may go on for as long as an outage does.
     is_json = headers.get("content-type", "").startswith("application/json")
-    is_outcome = call.safety is not Safety.READ and connection.response.status == 200 and is_json
+    is_outcome = connection.response.status == 200 and is_json
     try:
         while chunk := (yield from connection.read()):
             if is_outcome and not connection.response.is_complete:
-                yield Progress()
+                if progress:
+                    progress.note_service()
+                if call.safety is not Safety.READ:
+                    yield Progress()
             body += chunk
             if len(body) > limits.RESPONSE_BYTES_MAX:
                 message = f"the answer exceeds {limits.RESPONSE_BYTES_MAX} bytes"

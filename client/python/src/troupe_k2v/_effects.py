@@ -101,9 +101,12 @@ class Admit:
     """Waits until few enough calls of a line are under way.
 
     The operation counts as one until it pauses, emits, ends, or names another line or none.
+    The result is true if it has given up instead.
     """
 
     line: Line | None
+    time_left: Callable[[], float]
+    """For how many seconds it still waits. That may grow, so the driver asks again when they have passed."""
     timeout: float = math.inf
 
 

@@ -4,7 +4,7 @@ TIMEOUT = 30.0
 """How long a node may be silent during a call. Then the attempt has failed."""
 
 DEADLINE = 60.0
-"""How long a write with a request id is repeated. Then the caller sees `OutcomeUnknown` or `Unavailable`."""
+"""How long a call may go on while no node makes progress. Then the caller sees `OutcomeUnknown` or `Unavailable`."""
 
 DEADLINE_MAX = 600.0
 """How long a cluster promises to know the outcome of a request id. A longer deadline is refused."""

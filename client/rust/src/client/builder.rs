@@ -153,8 +153,8 @@ impl ClientBuilder {
     }
 
     /// How long a server may be silent (default 30 s). Polls get their poll timeout plus ten
-    /// seconds for the round trip. A write with a request id gets at most a quarter of its
-    /// [deadline](RetryPolicy::deadline).
+    /// seconds for the round trip. Other calls get at most what is left of their
+    /// [deadline](RetryPolicy::deadline), and a write with a request id at most a quarter of it.
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
@@ -290,6 +290,7 @@ impl ClientBuilder {
                 response_bytes_max: self.response_bytes_max,
                 retry: self.retry,
                 lines: super::line::Lines::new(),
+                progress: super::deadline::LineProgress::new(),
                 pipelines: Pipelines::new(self.pipelining),
                 was_answered: AtomicBool::new(false),
                 has_seen_etag: AtomicBool::new(false),

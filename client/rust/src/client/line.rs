@@ -4,12 +4,15 @@
 //! program could deadlock: the loop over a `buffered` stream does not poll that stream's calls
 //! while it awaits another one.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 
 use crate::call::{Call, Line};
+use crate::client::deadline::Deadline;
 use crate::client::{CallResponse, K2vClient};
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::Error;
@@ -31,12 +34,13 @@ impl Lines {
 }
 
 impl K2vClient {
-    /// Waits in line, chooses an endpoint, and makes an [attempt](Self::attempt) there. After the
-    /// outer error, nothing was sent.
+    /// Waits in line, chooses an endpoint, and makes an [attempt](Self::attempt) there, all
+    /// within the deadline. After the outer error, nothing was sent.
     pub(super) async fn attempt_in_line(
         &self,
         call: &Call,
-        timeout: Duration,
+        silence_max: Duration,
+        deadline: &mut Deadline,
         may_fail_over: bool,
         failures: u32,
     ) -> Result<(ChosenEndpoint<'_>, Result<CallResponse, Error>), Error> {
@@ -46,26 +50,27 @@ impl K2vClient {
 
         let client = self.clone();
         let call = call.clone();
+        let queued = *deadline;
         let attempt = Box::pin(async move {
-            let lines = &client.inner.lines;
-            let _place = match (call.held, call.line) {
-                // A call that waits for a change would keep the others out.
-                (Some(_), _) => None,
-                (None, Line::Usual) => lines.usual.acquire().await.ok(),
-                (None, Line::Leases) => lines.leases.acquire().await.ok(),
-            };
-
+            let (_place, deadline) = client.take_place(&call, queued).await?;
             outage::copy_leaves()?;
-            let chosen = client.endpoint_for(&call).await?;
+
+            let chosen = client.endpoint_for(&call, deadline.time_left()).await?;
             if !call.safety.is_idempotent() {
                 // A plain write must not meet a connection that was closed while the program was
                 // busy. This lets the runtime look at its connections first.
                 tokio::task::yield_now().await;
             }
+
+            if !call.upload_time().is_zero() {
+                let progress = &client.inner.progress;
+                progress.record_upload(deadline.began, call.upload_time());
+            }
+            let after = silence_max.min(deadline.time_left());
             let answer = client
-                .attempt(chosen, &call, timeout, may_fail_over, failures, may_share)
+                .attempt(chosen, &call, after, may_fail_over, failures, may_share)
                 .await;
-            Ok::<_, Error>((chosen.index, chosen.since, answer))
+            Ok::<_, Error>((chosen.index, chosen.since, deadline, answer))
         });
 
         // Dropping the set cancels the attempt.
@@ -80,11 +85,43 @@ impl K2vClient {
             let error = Error::Disconnected("the runtime has ended the call's task".into(), None);
             return Ok((endpoints.choose(), Err(error)));
         };
-        let (index, since, answer) = outcome?;
+        let (index, since, admitted, answer) = outcome?;
+        *deadline = admitted;
         let chosen = ChosenEndpoint {
             since,
             ..endpoints.at(index)
         };
         Ok((chosen, answer))
+    }
+
+    /// Waits for a place in the call's line. Returns it with the deadline that holds afterwards.
+    async fn take_place(
+        &self,
+        call: &Call,
+        deadline: Deadline,
+    ) -> Result<(Option<SemaphorePermit<'_>>, Deadline), Error> {
+        let line = match (call.held, call.line) {
+            // A call that waits for a change would keep the others out.
+            (Some(_), _) => return Ok((None, deadline)),
+            (None, Line::Usual) => &self.inner.lines.usual,
+            (None, Line::Leases) => &self.inner.lines.leases,
+        };
+        if let Ok(place) = line.try_acquire() {
+            return Ok((Some(place), deadline));
+        }
+
+        let queued_at = Instant::now();
+        let current = || deadline.in_line(queued_at, &self.inner.progress);
+        // One future for all rounds, so that the call keeps its position.
+        let mut turn = pin!(line.acquire());
+        loop {
+            let place = timeout(current().time_left(), &mut turn).await;
+            if current().time_left().is_zero() {
+                return Err(Error::Busy);
+            }
+            if let Ok(place) = place {
+                return Ok((place.ok(), current()));
+            }
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The client: an access key and a server.
 
 mod builder;
+mod deadline;
 mod line;
 mod once;
 mod pipeline;
@@ -43,6 +44,7 @@ struct Inner {
     trace: Option<TraceSource>,
     http: HttpClient,
     lines: line::Lines,
+    progress: deadline::LineProgress,
     pipelines: pipeline::Pipelines,
     request_timeout: Duration,
     response_bytes_max: usize,

@@ -1,13 +1,11 @@
 //! Sends a write with a request id. The cluster applies it once, so copies are sent until one
 //! brings its outcome.
 
-use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use crate::call::Call;
+use crate::client::deadline::Deadline;
 use crate::client::{CallResponse, K2vClient};
 use crate::error::{Error, InvalidResponse};
 use crate::nonce::nonce;
@@ -34,11 +32,8 @@ impl K2vClient {
             .min(allowed.saturating_sub(wait) / limits::COPIES_MIN)
             + wait;
 
-        // The deadline counts from the first copy, after the wait in line.
-        let started = OnceLock::new();
-        let elapsed = || started.get().map_or(Duration::ZERO, Instant::elapsed);
+        let mut deadline = Deadline::after(allowed);
         let mut throttle = Throttle::of_call(policy).at_most(call.patience);
-        let time_left = || allowed.saturating_sub(elapsed());
 
         let is_repetition = call.repeated_id.is_some();
         let mut id = call
@@ -53,15 +48,16 @@ impl K2vClient {
         outage::prolong(call.upload_time());
 
         loop {
-            let timeout = per_copy.min(time_left());
             let copy = call.with_id(&id);
             outage::copy_waits(&id);
-            let (chosen, answer) = self
-                .attempt_in_line(&copy, timeout, policy.attempts_max > 1, copies.count)
-                .await?;
-            started.get_or_init(|| chosen.since);
+            let may_fail_over = policy.attempts_max > 1;
+            let attempt =
+                self.attempt_in_line(&copy, per_copy, &mut deadline, may_fail_over, copies.count);
+            let (chosen, answer) = match attempt.await {
+                Ok((chosen, answer)) => (Some(chosen), answer.and_then(&parse)),
+                Err(unsent) => (None, Err(unsent)),
+            };
 
-            let answer = answer.and_then(&parse);
             outage::copy_ended(answer.as_ref().err());
             let error = match answer {
                 Ok(outcome) => return Ok(outcome),
@@ -69,16 +65,25 @@ impl K2vClient {
             };
 
             // A 429 that is waited out does not count as a failed copy.
-            let Err(error) = throttle.wait_out(error, elapsed()).await else {
+            let Err(error) = throttle.wait_out(error, deadline.elapsed()).await else {
                 continue;
             };
 
-            if matches!(error, Error::Server(_) | Error::InvalidResponse(..)) {
-                self.inner.endpoints.failed(&chosen, &error);
+            let endpoints = &self.inner.endpoints;
+            if let Some(chosen) = &chosen
+                && matches!(error, Error::Server(_) | Error::InvalidResponse(..))
+            {
+                endpoints.failed(chosen, &error);
             }
-            let elsewhere = self.inner.endpoints.has_other(&chosen);
+            let elsewhere = chosen.is_some_and(|chosen| endpoints.has_other(&chosen));
             copies.knows_cluster = self.inner.was_answered.load(Ordering::Relaxed);
-            match copies.failed(&error, policy, elsewhere, time_left(), rand::random()) {
+            match copies.failed(
+                &error,
+                policy,
+                elsewhere,
+                deadline.time_left(),
+                rand::random(),
+            ) {
                 Next::RepeatAfter(pause) => {
                     outage::blame(error);
                     tokio::time::sleep(pause).await;
@@ -146,6 +151,8 @@ impl Copies {
         }
 
         let is_repeatable = match error {
+            // The deadline has passed in the line, so the call ends as after its last pause.
+            Error::Busy if self.was_any_sent => return Next::Unknown,
             Error::Server(remote) => remote.status.is_server_error(),
             // At an address that has worked, this may be a captive portal.
             Error::Tls { .. } => elsewhere || self.was_any_sent || self.knows_cluster,

@@ -28,10 +28,14 @@ use crate::error::Error;
 use crate::limits;
 
 impl K2vClient {
-    /// Fails only for a plain write, if no endpoint responds. The write was not sent.
-    pub(crate) async fn endpoint_for(&self, call: &Call) -> Result<ChosenEndpoint<'_>, Error> {
+    /// Fails only for a plain write, if no endpoint responds in time. The write was not sent.
+    pub(crate) async fn endpoint_for(
+        &self,
+        call: &Call,
+        time_left: Duration,
+    ) -> Result<ChosenEndpoint<'_>, Error> {
         if !call.safety.is_idempotent() {
-            return self.answering_endpoint(call).await;
+            return within(time_left, self.answering_endpoint(call)).await;
         }
         if self.inner.endpoints.are_several() {
             self.survey(call);

@@ -2,6 +2,7 @@
 
 use crate::call::{CAUSALITY_TOKEN, Call};
 use crate::client::K2vClient;
+use crate::client::deadline::Deadline;
 use crate::endpoint_pool::{ChosenEndpoint, Endpoint};
 use crate::error::{Error, FailedCondition, InvalidResponse, RemoteError, TlsFailure};
 use crate::http_client::HttpClient;
@@ -24,7 +25,6 @@ use serde::Deserialize;
 use std::error::Error as StdError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// A copy of `ETag`, which proxies change when they compress, and may add to any answer.
 const ETAG: HeaderName = HeaderName::from_static("x-troupe-etag");
@@ -72,17 +72,20 @@ impl K2vClient {
         };
         // A later attempt that fails does not undo an earlier one.
         let mut may_be_applied = false;
-        // The first wait in line does not count.
-        let mut started: Option<Instant> = None;
+        let mut deadline = Deadline::after(match call.held {
+            // A poll is silent by design, so its timeout and its attempts bound it.
+            Some(_) => Duration::MAX,
+            None => policy.deadline.saturating_add(call.upload_time()),
+        });
         let mut throttle = Throttle::of_call(policy);
 
         loop {
             let may_fail_over = attempts.made + 1 < policy.attempts_max;
-            let attempt = self.attempt_in_line(call, timeout, may_fail_over, attempts.made);
+            let attempt =
+                self.attempt_in_line(call, timeout, &mut deadline, may_fail_over, attempts.made);
             let (error, failure) = match attempt.await {
                 Ok((_, Ok(answer))) => return Ok(answer),
                 Ok((chosen, Err(error))) => {
-                    started.get_or_insert(chosen.since);
                     attempts.elsewhere = self.inner.endpoints.has_other(&chosen);
                     may_be_applied |= call.safety != Safety::Read && error.leaves_outcome_open();
                     let failure = error.failure();
@@ -96,17 +99,16 @@ impl K2vClient {
             };
 
             // A 429 that is waited out does not count as an attempt.
-            let elapsed = started.map_or(Duration::ZERO, |since| since.elapsed());
-            let Err(error) = throttle.wait_out(error, elapsed).await else {
+            let Err(error) = throttle.wait_out(error, deadline.elapsed()).await else {
                 continue;
             };
             attempts.made += 1;
             match policy.verdict(attempts, call.safety, failure, rand::random()) {
-                Verdict::RepeatAfter(pause) => tokio::time::sleep(pause).await,
-                Verdict::GiveUp if may_be_applied => {
-                    return Err(Error::OutcomeUnknown(Box::new(error)));
+                Verdict::RepeatAfter(pause) if pause < deadline.time_left() => {
+                    tokio::time::sleep(pause).await;
                 }
-                Verdict::GiveUp => return Err(error),
+                _ if may_be_applied => return Err(Error::OutcomeUnknown(Box::new(error))),
+                _ => return Err(error),
             }
         }
     }
@@ -168,6 +170,9 @@ impl K2vClient {
         };
 
         self.record_health(chosen, answer.as_ref().err());
+        if !answer.as_ref().is_err_and(Error::is_outage) {
+            self.inner.progress.record_service();
+        }
         answer
     }
 
@@ -198,6 +203,9 @@ impl K2vClient {
 
         let record_activity = || {
             self.inner.endpoints.record_activity(&chosen);
+            if !call.is_probe {
+                self.inner.progress.record_service();
+            }
             if call.safety != Safety::Read {
                 outage::prolong(Duration::ZERO);
             }

@@ -12,6 +12,8 @@ from trial import Client, step
 ITEMS = {"a": "1", "b": "2", "c": "3"}
 SOON = 2_000_000_000.5
 """A Unix time of expiry."""
+OVERRUN = 1.1
+"""Python gives an attempt or a probe a second, even if the deadline is nearer."""
 
 
 def gaps(attempts: list[Attempt]) -> list[float]:
@@ -80,6 +82,32 @@ def identified_write_is_repeated_until_its_deadline(client: Client) -> None:
     trial = client.run(Node().outage("refused", end=50), step("sleep", 1), step("incr", "a"))
     assert trial.last.value == 1
     assert client.run(Node(["lost", *["refused"] * 99]), step("incr", "a"), deadline=5).last.error == "unknown"
+
+
+def deadline_bounds_calls_without_an_id(client: Client) -> None:
+    for endpoints in (1, 2):
+        for call, errors in [
+            (step("get", "a"), ["unavailable"]),
+            (step("get_many", ["a"]), ["unavailable"]),
+            (step("items"), ["unavailable"]),
+            # Among several endpoints, it is not sent unless one answers a probe.
+            (step("insert", "a", "x"), ["unknown", "unavailable"][:endpoints]),
+            (step("insert", "a", "x", token="t1"), ["unknown", "unavailable"][:endpoints]),
+        ]:
+            trial = client.run(Node().outage("frozen"), step("sleep", 3), call, deadline=4, endpoints=endpoints)
+            assert trial.last.error in errors and 1 <= trial.last.at - 3 <= 4 + OVERRUN * endpoints
+
+    # The attempts share it.
+    slow_failure = Raw((3, '{"code": "ServiceUnavailable", "message": ""}'), status=503)
+    trial = client.run(Node([slow_failure] * 5), step("get", "a"), deadline=8)
+    assert trial.last.error == "unavailable" and len(trial.node.attempts) == 3 and trial.last.at <= 8 + OVERRUN
+
+    # A poll is silent by design, and waits anew after a broken connection.
+    node = Node([Raw((40,), length=9)])
+    node.plan(70, lambda: node.store.put("a", "1"))
+    node.store.put("a", "0")
+    trial = client.run(node, step("poll", "a", "t1", timeout=50), deadline=4)
+    assert trial.last.value == "1"
 
 
 def only_a_node_proves_the_address(client: Client) -> None:
@@ -1107,12 +1135,6 @@ def leases_and_waits_do_not_stand_in_line(client: Client) -> None:
 
 def call_has_a_place_in_line_only_while_it_is_sent(client: Client) -> None:
     blockers = burst(step("insert", "x", "x"), 100)
-    # The deadline begins with the admission.
-    trial = client.run(
-        Node([*[Late(5)] * 100, "lost"]), step("sleep", 2), step("incr", "a"), beside=blockers, deadline=3.5
-    )
-    assert trial.last.value == 1 and 6 <= trial.last.at < 6.2
-
     trial = client.run(Node([slow(20)] * 100, ITEMS), step("sleep", 2), step("get", "a"), beside=blockers)
     assert trial.last.at < 2.1
 
@@ -1124,6 +1146,39 @@ def call_has_a_place_in_line_only_while_it_is_sent(client: Client) -> None:
     assert client.run(node, step("get", "a"), beside=blockers).last.at >= 11
     trial = client.run(Node(["denied"] * 100, ITEMS), step("sleep", 2), step("get", "a"), beside=blockers)
     assert trial.last.value == "1"
+
+
+def line_to_a_silent_store_is_empty_after_one_deadline(client: Client) -> None:
+    slow_failure = Raw((0.9, '{"code": "ServiceUnavailable", "message": ""}'), status=503)
+    # The deadline of the last call grows by a second for its size.
+    calls = [(step("get", "a"), 4), (step("incr", "a"), 4), (step("set", "a", "x" * 9000), 5)]
+    for fault, (call, deadline) in [("frozen", calls[0]), ("frozen", calls[2]), (slow_failure, calls[1])]:
+        trial = client.run(Node().outage(fault), beside=burst(call, 700), deadline=4)
+        assert set(trial.results) <= {"unavailable", "unknown"}
+        # The uploads ahead of a call are taken for progress, for as long as one of them may last.
+        allowed = deadline + (deadline - 4) + OVERRUN
+        assert max(outcomes[-1].at for outcomes in trial.outcomes) - 1 <= allowed
+
+    # A write that has never left the line is known not to be applied.
+    blockers = burst(step("insert", "x", "x"), 300)
+    trial = client.run(Node().outage("frozen"), step("sleep", 1.001), step("incr", "a"), beside=blockers, deadline=4)
+    assert trial.last.error == ("unknown" if trial.node.sent("transact", "pipeline") else "unavailable")
+
+
+def long_line_to_a_healthy_store_fails_no_call(client: Client) -> None:
+    # The first call loses its answer, and then stands in line again.
+    blockers = burst(step("insert", "x", "x"), 400)
+    beside = [*blockers, [step("sleep", 2), step("get", "a")]]
+    node = Node([Raw((0.5,), length=9), *[Late(3)] * 400], ITEMS)
+    trial = client.run(node, step("sleep", 0.9), step("get", "b"), beside=beside, deadline=4)
+    assert not any(outcomes[-1].error for outcomes in trial.outcomes) and trial.outcomes[-1][-1].at > 12
+
+    # No call ends for longer than the deadline, but answers are arriving, or bodies are on their way.
+    trickle = Raw(('[{"items": [],', *[1, " "] * 8, '"more": false, "nextStart": null}]'))
+    for answer, call in [(trickle, step("items")), (Late(4.5), step("insert", "x", "x" * (16 << 10)))]:
+        node = Node([answer] * 100, ITEMS)
+        trial = client.run(node, step("sleep", 1.1), step("get", "a"), beside=burst(call, 100), deadline=4)
+        assert not any(outcomes[-1].error for outcomes in trial.outcomes) and trial.last.at > 5.4
 
 
 def pipelines_have_a_bounded_size(client: Client) -> None:

@@ -85,7 +85,7 @@ def verdict(client: Client, trial: Trial, attempts: list[Attempt], safety: str) 
             return error
         if is_last:
             elapsed = trial.last.at - attempts[0].at
-            is_late = safety == IDENTIFIED and elapsed >= DEADLINE - PAUSE_MAX
+            is_late = elapsed >= DEADLINE - PAUSE_MAX
             is_late |= is_throttled_late(attempt, attempts[0])
             is_corrected_in_vain = attempt.fault in ("skewed", "expired") and attempt.fault in earlier
             assert is_late or is_corrected_in_vain, f"it gives up after {attempt.fault}"
