@@ -255,10 +255,7 @@ async fn values_round_trip(partition: &Partition) {
 async fn missing_item_has_no_value(partition: &Partition) {
     let missing = partition.get("s").await.unwrap();
     assert_eq!(missing.value().unwrap(), None);
-    let (awaited, written) = tokio::join!(
-        partition.wait_for("s"),
-        partition.set("s", "v").into_future()
-    );
+    let (awaited, written) = tokio::join!(partition.wait_for("s"), partition.set("s", "v"));
     assert_eq!(awaited.unwrap().etag, Some(written.unwrap().etag));
     assert!(
         partition
@@ -307,7 +304,7 @@ async fn insert_replaces_what_was_read(partition: &Partition) {
 }
 
 async fn set_leaves_no_siblings(partition: &Partition) {
-    try_join_all(["a", "b"].map(|value| partition.insert("s", value).into_future()))
+    try_join_all(["a", "b"].map(|value| partition.insert("s", value)))
         .await
         .unwrap();
     join_all((0..8).map(async |racer: u8| {
@@ -345,7 +342,7 @@ async fn pop_has_one_winner(partition: &Partition) {
         .set_many([("a", ""), ("b", "")], Expiry::Never)
         .await
         .unwrap();
-    let popped = try_join_all((0..8).map(|_| partition.pop("a").into_future()))
+    let popped = try_join_all((0..8).map(|_| partition.pop("a")))
         .await
         .unwrap();
     assert_eq!(
@@ -373,9 +370,7 @@ fn reason(result: Result<impl Debug, Error>) -> FailureReason {
 async fn incr_counts_within_its_bounds(partition: &Partition) {
     partition.incr("n", 0).expires_in(HOUR).await.unwrap();
     let expiry = partition.get("n").await.unwrap().expires_at().unwrap();
-    let sums =
-        try_join_all((0..10).map(|_| partition.incr("n", 1).expires_in(HOUR * 2).into_future()))
-            .await;
+    let sums = try_join_all((0..10).map(|_| partition.incr("n", 1).expires_in(HOUR * 2))).await;
     assert_eq!(
         BTreeSet::from_iter(sums.unwrap()),
         BTreeSet::from_iter(1..=10)
@@ -698,7 +693,7 @@ async fn value_skips_tombstones(partition: &Partition, bucket: &Bucket) {
 async fn resolve_merges_siblings(partition: &Partition) {
     partition.insert("s", "a\n").expires_in(HOUR).await.unwrap();
     let never = |_: &[Value]| -> Value { panic!("there is no conflict") };
-    assert_eq!(partition.resolve("s", &never).await.unwrap(), "a\n".into());
+    assert_eq!(partition.resolve("s", never).await.unwrap(), "a\n".into());
     partition
         .insert("s", "b\n")
         .expires_in(HOUR * 2)
@@ -712,7 +707,7 @@ async fn resolve_merges_siblings(partition: &Partition) {
         .into_iter()
         .max()
         .unwrap();
-    partition.resolve("s", &Union::lines()).await.unwrap();
+    partition.resolve("s", Union::lines()).await.unwrap();
     let merged = partition.get("s").await.unwrap();
     assert_eq!(
         (merged.values, merged.expires),
@@ -721,8 +716,7 @@ async fn resolve_merges_siblings(partition: &Partition) {
 }
 
 async fn create_has_one_winner(partition: &Partition) {
-    let results =
-        join_all((0..8).map(|racer| partition.create("s", racer.to_string()).into_future())).await;
+    let results = join_all((0..8).map(|racer| partition.create("s", racer.to_string()))).await;
     let winner = results.iter().position(Result::is_ok).unwrap();
     let losers = results
         .iter()
@@ -776,12 +770,9 @@ async fn update_counts_every_increment(partition: &Partition) {
 
 async fn take_hands_out_each_item_once(partition: &Partition) {
     let keys: Vec<String> = (10..30).map(|number| number.to_string()).collect();
-    try_join_all(
-        keys.iter()
-            .map(|key| partition.insert(key, key).into_future()),
-    )
-    .await
-    .unwrap();
+    try_join_all(keys.iter().map(|key| partition.insert(key, key)))
+        .await
+        .unwrap();
     assert_eq!(partition.pop("29").await.unwrap().unwrap().values, ["29"]);
     assert_eq!(partition.pop("29").await.unwrap(), None);
     let taker = async |_| {
@@ -1188,7 +1179,7 @@ async fn delegated_limits_apply(partition: &Partition, bucket: &Bucket, endpoint
         delegated(bucket, &limits, endpoint).partition(prefix)
     };
     let slow = limited("requests", [NonZeroU64::new(4), None, None]);
-    let sums = try_join_all((0..8).map(|_| slow.incr("n", 1).into_future()))
+    let sums = try_join_all((0..8).map(|_| slow.incr("n", 1)))
         .await
         .unwrap();
     assert_eq!(sums.into_iter().max(), Some(8));
@@ -1955,17 +1946,22 @@ async fn update_keeps_the_expiry(partition: &Partition) {
     partition.update("s", |_| "new").await.unwrap();
     assert_eq!(expiry("s").await, None);
 
-    let lines = Union::lines();
     for (sk, merge, expected) in [
-        ("kept", partition.resolve("kept", &lines), Some(late)),
+        (
+            "kept",
+            partition.resolve("kept", Union::lines()),
+            Some(late),
+        ),
         (
             "given",
-            partition.resolve("given", &lines).expires_at(early),
+            partition.resolve("given", Union::lines()).expires_at(early),
             Some(early),
         ),
         (
             "never",
-            partition.resolve("never", &lines).expiry(Expiry::Never),
+            partition
+                .resolve("never", Union::lines())
+                .expiry(Expiry::Never),
             None,
         ),
     ] {
@@ -1975,7 +1971,7 @@ async fn update_keeps_the_expiry(partition: &Partition) {
         assert_eq!(expiry(sk).await, expected, "{sk}");
     }
     partition.insert("kept", "permanent\n").await.unwrap();
-    partition.resolve("kept", &lines).await.unwrap();
+    partition.resolve("kept", Union::lines()).await.unwrap();
     assert_eq!(expiry("kept").await, None);
 }
 
@@ -1990,14 +1986,11 @@ async fn poll_waits_for_a_change(partition: &Partition) {
     );
     let (polled, new) = tokio::join!(
         partition.poll("s", &old.token, HOUR),
-        partition.set("s", "new").into_future()
+        partition.set("s", "new")
     );
     assert_eq!(polled.unwrap().unwrap().values, ["new".into()]);
     let new = new.unwrap();
-    let (polled, _) = tokio::join!(
-        partition.poll("s", &new.token, HOUR),
-        partition.delete("s").into_future()
-    );
+    let (polled, _) = tokio::join!(partition.poll("s", &new.token, HOUR), partition.delete("s"));
     assert!(polled.unwrap().unwrap().is_tombstone());
 }
 
@@ -2207,11 +2200,11 @@ async fn pipelined_calls_have_their_own_outcomes(
         tokio::join!(
             items.get("k".repeat(1025)),
             other.get("a"),
-            items.create("a", "2").into_future(),
+            items.create("a", "2"),
             items.get("a"),
             items.get("missing"),
             items.get("large"),
-            items.incr("n", i64::MAX).into_future(),
+            items.incr("n", i64::MAX),
         )
     });
 
@@ -2248,7 +2241,7 @@ async fn each_incr_counts_once_if_a_pipeline_is_cut(partition: &Partition, clust
         round += 1;
         let before = proxy.writes();
         let additions = [items.incr("up", 1), items.incr("down", -1)];
-        let sums = on_one_thread(try_join_all(additions.map(IntoFuture::into_future)));
+        let sums = on_one_thread(try_join_all(additions));
         assert_eq!(sums.unwrap(), [round, -round]);
         repetitions.insert(proxy.writes() - before - 2);
     }
@@ -2267,7 +2260,7 @@ async fn pipelined_calls_survive_a_killed_node(partition: &Partition, mut half_w
             round += 1;
             rounds_after += u32::from(*is_killed.borrow());
             // Each counter has a step of its own, which shows whose answer a sum is.
-            let add = |step: i64| partition.incr(step.to_string(), step).into_future();
+            let add = |step: i64| partition.incr(step.to_string(), step);
             let sums = try_join_all((1..=8).map(add)).await.unwrap();
             assert_eq!(sums, Vec::from_iter((1..=8).map(|step| round * step)));
         }

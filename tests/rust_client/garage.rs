@@ -106,7 +106,7 @@ fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
 #[tokio::main(flavor = "current_thread")]
 async fn concurrent_calls_go_on_without_pipelines(client: impl Fn() -> K2vClient) {
     let items = client().bucket("mail").partition("t");
-    for outcome in join_all(["a", "b"].map(|sk| items.set(sk, "1").into_future())).await {
+    for outcome in join_all(["a", "b"].map(|sk| items.set(sk, "1"))).await {
         assert!(matches!(outcome, Err(Error::Unsupported)), "{outcome:?}");
     }
 

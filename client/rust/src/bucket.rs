@@ -5,13 +5,16 @@ use crate::batch::{
 };
 use crate::call::Call;
 use crate::client::{CallResponse, K2vClient};
-use crate::error::Error;
+use crate::error::{Error, InvalidArgument};
 use crate::expiry::Expiry;
+use crate::future::CallFuture;
 use crate::item::{Entry, IntoData, Item};
 use crate::poll::{self, Changes, PollRange};
 use crate::range::{KeyRange, Page, check_bounds};
 use crate::setting::cleaned;
 use crate::token::{CausalityToken, SeenMarker};
+use futures_util::TryFutureExt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// One bucket of a server, with the calls of the protocol. Most applications use its
@@ -24,7 +27,7 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub(crate) client: K2vClient,
-    pub(crate) name: String,
+    pub(crate) name: Arc<str>,
 }
 
 impl K2vClient {
@@ -34,32 +37,31 @@ impl K2vClient {
     pub fn bucket(&self, name: impl Into<String>) -> Bucket {
         Bucket {
             client: self.clone(),
-            name: cleaned(&name.into()).to_owned(),
+            name: cleaned(&name.into()).into(),
         }
     }
 
     /// [`Bucket::read_item`] in one step, as Garage's guide calls it.
-    pub async fn read_item(
+    pub fn read_item(
         &self,
         bucket: impl AsRef<str>,
         pk: impl AsRef<str>,
         sk: impl AsRef<str>,
-    ) -> Result<Item, Error> {
-        self.bucket(bucket.as_ref()).read_item(pk, sk).await
+    ) -> CallFuture<Item> {
+        self.bucket(bucket.as_ref()).read_item(pk, sk)
     }
 
     /// [`Bucket::insert_item`] in one step, as Garage's guide calls it.
-    pub async fn insert_item(
+    pub fn insert_item(
         &self,
         bucket: impl AsRef<str>,
         pk: impl AsRef<str>,
         sk: impl AsRef<str>,
         value: impl IntoData,
         token: Option<&CausalityToken>,
-    ) -> Result<(), Error> {
+    ) -> CallFuture<()> {
         self.bucket(bucket.as_ref())
             .insert_item(pk, sk, value, token)
-            .await
     }
 }
 
@@ -94,9 +96,9 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn read_item(&self, pk: impl AsRef<str>, sk: impl AsRef<str>) -> Result<Item, Error> {
-        let call = Call::read_item(&self.name, pk.as_ref(), sk.as_ref())?;
-        self.client.send(&call).await?.item()
+    pub fn read_item(&self, pk: impl AsRef<str>, sk: impl AsRef<str>) -> CallFuture<Item> {
+        let call = Call::read_item(&self.name, pk.as_ref(), sk.as_ref());
+        self.read(call, CallResponse::item)
     }
 
     /// Waits until an item has a value that the token does not cover, and reads it. Returns at once
@@ -114,20 +116,20 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn poll_item(
+    pub fn poll_item(
         &self,
         pk: impl AsRef<str>,
         sk: impl AsRef<str>,
         token: &CausalityToken,
         timeout: Option<Duration>,
-    ) -> Result<Option<Item>, Error> {
-        let call = Call::poll_item(&self.name, pk.as_ref(), sk.as_ref(), token, timeout)?;
-        self.client
-            .send(&call)
-            .await?
-            .unless_unchanged()
-            .map(CallResponse::item)
-            .transpose()
+    ) -> CallFuture<Option<Item>> {
+        let call = Call::poll_item(&self.name, pk.as_ref(), sk.as_ref(), token, timeout);
+        self.read(call, |answer| {
+            answer
+                .unless_unchanged()
+                .map(CallResponse::item)
+                .transpose()
+        })
     }
 
     /// Writes a value. With a token, it replaces the values that the token covers. Without one, it
@@ -149,15 +151,15 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn insert_item(
+    pub fn insert_item(
         &self,
         pk: impl AsRef<str>,
         sk: impl AsRef<str>,
         value: impl IntoData,
         token: Option<&CausalityToken>,
-    ) -> Result<(), Error> {
-        let call = Call::insert_item(&self.name, pk.as_ref(), sk.as_ref(), value, token)?;
-        self.client.write(&call, CallResponse::nothing).await
+    ) -> CallFuture<()> {
+        let call = Call::insert_item(&self.name, pk.as_ref(), sk.as_ref(), value, token);
+        self.write(call, CallResponse::nothing)
     }
 
     /// Deletes what the token covers. A value that the token does not cover stays, beside a
@@ -173,14 +175,14 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn delete_item(
+    pub fn delete_item(
         &self,
         pk: impl AsRef<str>,
         sk: impl AsRef<str>,
         token: &CausalityToken,
-    ) -> Result<(), Error> {
-        let call = Call::delete_item(&self.name, pk.as_ref(), sk.as_ref(), token)?;
-        self.client.write(&call, CallResponse::nothing).await
+    ) -> CallFuture<()> {
+        let call = Call::delete_item(&self.name, pk.as_ref(), sk.as_ref(), token);
+        self.write(call, CallResponse::nothing)
     }
 
     /// Lists the partitions that hold at least one value, with their counts. Without a limit, the
@@ -196,9 +198,9 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn read_index(&self, range: &KeyRange) -> Result<Page<PartitionCounts>, Error> {
-        let call = Call::read_index(&self.name, range)?;
-        self.client.send(&call).await?.json(batch::parse)
+    pub fn read_index(&self, range: &KeyRange) -> CallFuture<Page<PartitionCounts>> {
+        let call = Call::read_index(&self.name, range);
+        self.read(call, |answer| answer.json(batch::parse))
     }
 
     /// Writes several values, of any partitions. All of them are checked before any is written.
@@ -219,15 +221,14 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn insert_batch(&self, ops: &[BatchInsert]) -> Result<(), Error> {
+    pub fn insert_batch(&self, ops: &[BatchInsert]) -> CallFuture<()> {
         if ops
             .iter()
             .any(|op| op.condition.is_some() || op.expiry.and_then(Expiry::parameter).is_some())
         {
-            return self.write_batch(ops).await.map(drop);
+            return CallFuture::new(self.write_batch(ops).map_ok(drop));
         }
-        let call = Call::insert_batch(&self.name, ops)?;
-        self.client.write(&call, CallResponse::nothing).await
+        self.write(Call::insert_batch(&self.name, ops), CallResponse::nothing)
     }
 
     /// Reads several ranges or items, of any partitions, and returns one page for each query.
@@ -247,12 +248,12 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn read_batch(&self, queries: &[BatchRead]) -> Result<Vec<Page<Entry>>, Error> {
-        let call = Call::read_batch(&self.name, queries)?;
-        self.client
-            .send(&call)
-            .await?
-            .json(|body| parse_pages(body, queries.len()))
+    pub fn read_batch(&self, queries: &[BatchRead]) -> CallFuture<Vec<Page<Entry>>> {
+        let count = queries.len();
+        let call = Call::read_batch(&self.name, queries);
+        self.read(call, move |answer| {
+            answer.json(|body| parse_pages(body, count))
+        })
     }
 
     /// Deletes several ranges or items, of any partitions, and returns the number of deleted items
@@ -274,24 +275,24 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn delete_batch(&self, queries: &[BatchDelete]) -> Result<Vec<u64>, Error> {
-        for query in queries {
-            check_bounds([&query.prefix, &query.start, &query.end])?;
-        }
-        self.delete_batch_unchecked(queries).await
+    pub fn delete_batch(&self, queries: &[BatchDelete]) -> CallFuture<Vec<u64>> {
+        let checked = queries
+            .iter()
+            .try_for_each(|query| check_bounds([&query.prefix, &query.start, &query.end]));
+        let deletion = self.delete_batch_unchecked(queries);
+        CallFuture::new(async move {
+            checked?;
+            deletion.await
+        })
     }
 
     /// Accepts empty bounds, as the protocol does.
-    pub(crate) async fn delete_batch_unchecked(
-        &self,
-        queries: &[BatchDelete],
-    ) -> Result<Vec<u64>, Error> {
-        let call = Call::delete_batch(&self.name, queries)?;
-        self.client
-            .write(&call, |answer| {
-                answer.json(|body| parse_deleted(body, queries.len()))
-            })
-            .await
+    pub(crate) fn delete_batch_unchecked(&self, queries: &[BatchDelete]) -> CallFuture<Vec<u64>> {
+        let count = queries.len();
+        let call = Call::delete_batch(&self.name, queries);
+        self.write(call, move |answer| {
+            answer.json(|body| parse_deleted(body, count))
+        })
     }
 
     /// Waits for changes in a range of one partition. Without a marker, it returns the whole range
@@ -314,19 +315,41 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn poll_range(
+    pub fn poll_range(
         &self,
         pk: impl AsRef<str>,
         range: &PollRange,
         seen: Option<&SeenMarker>,
         timeout: Option<Duration>,
-    ) -> Result<Option<Changes>, Error> {
-        let call = Call::poll_range(&self.name, pk.as_ref(), range, seen, timeout)?;
-        let answer = self.client.send(&call).await?;
-        let parse = |body: &[u8]| poll::parse(body, seen.is_none());
-        answer
-            .unless_unchanged()
-            .map(|answer| answer.json(parse))
-            .transpose()
+    ) -> CallFuture<Option<Changes>> {
+        let call = Call::poll_range(&self.name, pk.as_ref(), range, seen, timeout);
+        let is_whole = seen.is_none();
+        self.read(call, move |answer| {
+            let parse = |body: &[u8]| poll::parse(body, is_whole);
+            answer
+                .unless_unchanged()
+                .map(|answer| answer.json(parse))
+                .transpose()
+        })
+    }
+
+    /// The future of a read. Invalid arguments are its error too.
+    fn read<T>(
+        &self,
+        call: Result<Call, InvalidArgument>,
+        parse: impl FnOnce(CallResponse) -> Result<T, Error> + Send + 'static,
+    ) -> CallFuture<T> {
+        let client = self.client.clone();
+        CallFuture::new(async move { parse(client.send(&call?).await?) })
+    }
+
+    /// The future of a write.
+    pub(crate) fn write<T: Send + 'static>(
+        &self,
+        call: Result<Call, InvalidArgument>,
+        parse: impl Fn(CallResponse) -> Result<T, Error> + Send + Sync + 'static,
+    ) -> CallFuture<T> {
+        let client = self.client.clone();
+        CallFuture::new(async move { client.write(&call?, parse).await })
     }
 }

@@ -19,6 +19,7 @@ use crate::client::CallResponse;
 use crate::error::{Error, InvalidArgument};
 use crate::expiry::unix_seconds;
 use crate::expiry::whole_seconds;
+use crate::future::CallFuture;
 use crate::limits::SUBJECT_BYTES_MAX;
 
 /// What temporary credentials allow. They never allow more than their key does at the time of a
@@ -203,13 +204,16 @@ impl Bucket {
     /// # Errors
     /// [`Error::InvalidArgument`] if the prefix is empty. [`Error::AccessDenied`] if the client's
     /// own credentials are temporary.
-    pub async fn revoke(&self, prefix: impl AsRef<str>) -> Result<(), Error> {
-        let prefix = prefix.as_ref();
-        if prefix.is_empty() {
-            let what = "prefix to revoke";
-            return Err(InvalidArgument::EmptySetting { what }.into());
-        }
-        self.revoke_by("prefix", prefix).await
+    pub fn revoke(&self, prefix: impl AsRef<str>) -> CallFuture<()> {
+        let bucket = self.clone();
+        let prefix = prefix.as_ref().to_owned();
+        CallFuture::new(async move {
+            if prefix.is_empty() {
+                let what = "prefix to revoke";
+                return Err(InvalidArgument::EmptySetting { what }.into());
+            }
+            bucket.revoke_by("prefix", &prefix).await
+        })
     }
 
     /// Ends the temporary credentials that the client's key has issued so far for this bucket and
@@ -218,8 +222,10 @@ impl Bucket {
     /// # Errors
     /// [`Error::InvalidArgument`] if the subject is invalid. [`Error::AccessDenied`] if the
     /// client's own credentials are temporary.
-    pub async fn revoke_subject(&self, subject: impl AsRef<str>) -> Result<(), Error> {
-        self.revoke_by("subject", checked(subject.as_ref())?).await
+    pub fn revoke_subject(&self, subject: impl AsRef<str>) -> CallFuture<()> {
+        let bucket = self.clone();
+        let subject = subject.as_ref().to_owned();
+        CallFuture::new(async move { bucket.revoke_by("subject", checked(&subject)?).await })
     }
 
     async fn revoke_by(&self, field: &str, name: &str) -> Result<(), Error> {

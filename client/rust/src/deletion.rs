@@ -4,6 +4,7 @@ use crate::batch::{BatchDelete, parse_deleted};
 use crate::bucket::Bucket;
 use crate::call::Call;
 use crate::error::{Error, InvalidArgument};
+use crate::future::CallFuture;
 use crate::limits::{DELETION_PARTITIONS_MAX, DELETION_PASSES_MAX, DELETION_PAUSE};
 use crate::retry::Safety;
 use futures_util::TryStreamExt;
@@ -27,22 +28,23 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn delete_partitions(&self, prefix: impl AsRef<str>) -> Result<u64, Error> {
-        let prefix = prefix.as_ref();
-        if prefix.is_empty() {
-            return Err(InvalidArgument::EmptySetting { what: "prefix" }.into());
-        }
-
-        let mut deleted = self.delete_listed(prefix).await?.unwrap_or(0);
-        for _ in 1..DELETION_PASSES_MAX {
-            tokio::time::sleep(DELETION_PAUSE).await;
-            match self.delete_listed(prefix).await? {
-                Some(items) => deleted = deleted.saturating_add(items),
-                None => return Ok(deleted),
+    pub fn delete_partitions(&self, prefix: impl AsRef<str>) -> CallFuture<u64> {
+        let bucket = self.clone();
+        let prefix = prefix.as_ref().to_owned();
+        CallFuture::new(async move {
+            if prefix.is_empty() {
+                return Err(InvalidArgument::EmptySetting { what: "prefix" }.into());
             }
-        }
-        Err(Error::StillWritten {
-            prefix: prefix.to_owned(),
+
+            let mut deleted = bucket.delete_listed(&prefix).await?.unwrap_or(0);
+            for _ in 1..DELETION_PASSES_MAX {
+                tokio::time::sleep(DELETION_PAUSE).await;
+                match bucket.delete_listed(&prefix).await? {
+                    Some(items) => deleted = deleted.saturating_add(items),
+                    None => return Ok(deleted),
+                }
+            }
+            Err(Error::StillWritten { prefix })
         })
     }
 

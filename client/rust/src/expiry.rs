@@ -39,22 +39,22 @@ impl Serialize for Expiry {
 
 /// The methods that set an `Option<Expiry>` at the given path of fields.
 macro_rules! expiry_methods {
-    ($($field:ident).+) => {
+    ($($field:tt)+) => {
         /// When the value expires.
         pub fn expiry(mut self, expiry: crate::Expiry) -> Self {
-            self.$($field).+ = Some(expiry);
+            self.$($field)+ = Some(expiry);
             self
         }
 
         /// The value expires this long after the write: see [`Expiry::In`](crate::Expiry::In).
         pub fn expires_in(mut self, duration: std::time::Duration) -> Self {
-            self.$($field).+ = Some(crate::Expiry::In(duration));
+            self.$($field)+ = Some(crate::Expiry::In(duration));
             self
         }
 
         /// The value expires at this time: see [`Expiry::At`](crate::Expiry::At).
         pub fn expires_at(mut self, time: std::time::SystemTime) -> Self {
-            self.$($field).+ = Some(crate::Expiry::At(time));
+            self.$($field)+ = Some(crate::Expiry::At(time));
             self
         }
     };

@@ -18,6 +18,25 @@
 //! # }
 //! ```
 //!
+//! # Many calls at once
+//!
+//! A call is a `Send + 'static` future, which borrows neither its handle nor its arguments. So
+//! calls can be spawned and joined. Concurrent ones [share requests](ClientBuilder::pipelining).
+//!
+//! ```no_run
+//! # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+//! use futures_util::future::{join_all, try_join_all};
+//! let stock = bucket.partition("stock");
+//! let outcomes = join_all((0..100).map(|n| stock.set(format!("shelf {n}"), "empty"))).await;
+//! let plans = try_join_all(["ann", "bob"].map(|user| bucket.partition(user).get("plan"))).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Some calls have options, such as [`Write::expires_in`]. Set them before the call is first
+//! polled: afterwards they panic. [`HeldLock::renew`], [`Queue::take_until`] and the calls of
+//! [`compat`] do borrow their handles.
+//!
 //! # The calls of K2V
 //!
 //! [`Bucket`] has the nine calls of the protocol, which work with every server. Two of them,
@@ -132,6 +151,7 @@ mod environment;
 mod error;
 mod events;
 mod expiry;
+mod future;
 mod http_client;
 mod item;
 pub mod limits;
@@ -171,6 +191,7 @@ pub use error::{
 };
 pub use events::{Event, Events, Prune, ResetReason};
 pub use expiry::Expiry;
+pub use future::CallFuture;
 pub use http_client::HttpClient;
 pub use item::{Entry, IntoData, Item, Value};
 pub use lock::{HeldLock, Lock};

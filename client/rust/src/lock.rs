@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::{Error, InvalidArgument, InvalidResponse};
 use crate::expiry::Expiry;
+use crate::future::CallFuture;
 use crate::limits;
 use crate::nonce::nonce;
 use crate::op::{Op, OpResult};
@@ -67,23 +68,31 @@ impl Lock {
 
     /// Waits for the lock, also through an outage. If the future is dropped, the lock may stay
     /// taken for one lease.
-    pub async fn acquire(&self) -> Result<HeldLock, Error> {
-        loop {
-            if let Some(held) = self.try_acquire(Duration::MAX).await? {
-                return Ok(held);
+    pub fn acquire(&self) -> CallFuture<HeldLock> {
+        let lock = self.clone();
+
+        CallFuture::new(async move {
+            loop {
+                if let Some(held) = lock.try_acquire(Duration::MAX).await? {
+                    return Ok(held);
+                }
             }
-        }
+        })
     }
 
     /// Tries at least once. `None` if another client still holds the lock after `wait`. See
     /// [`limits::WAIT_GRACE`].
-    pub async fn try_acquire(&self, wait: Duration) -> Result<Option<HeldLock>, Error> {
-        if self.lease.is_zero() {
-            return Err(InvalidArgument::ZeroDuration { name: "lease" }.into());
-        }
-        Wait::default()
-            .outlast(wait, &self.reporter, |wait| self.claim(wait))
-            .await
+    pub fn try_acquire(&self, wait: Duration) -> CallFuture<Option<HeldLock>> {
+        let lock = self.clone();
+
+        CallFuture::new(async move {
+            if lock.lease.is_zero() {
+                return Err(InvalidArgument::ZeroDuration { name: "lease" }.into());
+            }
+            Wait::default()
+                .outlast(wait, &lock.reporter, |wait| lock.claim(wait))
+                .await
+        })
     }
 
     async fn claim(&self, wait: Duration) -> Result<Option<HeldLock>, Error> {

@@ -220,22 +220,22 @@ impl Serialize for Condition {
 
 /// The methods that set an `Option<Condition>` at the given path of fields.
 macro_rules! condition_methods {
-    ($($field:ident).+) => {
+    ($($field:tt)+) => {
         /// Only if the item has no live value.
         pub fn if_absent(mut self) -> Self {
-            self.$($field).+ = Some(crate::Condition::Absent);
+            self.$($field)+ = Some(crate::Condition::Absent);
             self
         }
 
         /// Only if the item has a live value.
         pub fn if_exists(mut self) -> Self {
-            self.$($field).+ = Some(crate::Condition::Exists);
+            self.$($field)+ = Some(crate::Condition::Exists);
             self
         }
 
         /// Only if the item is unchanged since the read or write that returned `etag`.
         pub fn if_match(mut self, etag: &crate::ETag) -> Self {
-            self.$($field).+ = Some(crate::Condition::Matches(etag.clone()));
+            self.$($field)+ = Some(crate::Condition::Matches(etag.clone()));
             self
         }
     };

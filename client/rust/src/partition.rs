@@ -5,6 +5,7 @@ use crate::bucket::Bucket;
 use crate::call::Call;
 use crate::error::{Error, InvalidResponse};
 use crate::events::Events;
+use crate::future::CallFuture;
 use crate::item::{IntoData, Item};
 use crate::op::{Taken, WireTake};
 use crate::pages::Items;
@@ -14,7 +15,9 @@ use crate::token::CausalityToken;
 use crate::write::Insert;
 use crate::{limits, op};
 use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, TryFutureExt};
 use http::Method;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -42,7 +45,7 @@ use tokio::time::Instant;
 #[derive(Clone, Debug)]
 pub struct Partition {
     pub(crate) bucket: Bucket,
-    pub(crate) key: String,
+    pub(crate) key: Arc<str>,
 }
 
 impl Bucket {
@@ -51,13 +54,16 @@ impl Bucket {
     pub fn partition(&self, pk: impl Into<String>) -> Partition {
         Partition {
             bucket: self.clone(),
-            key: pk.into(),
+            key: pk.into().into(),
         }
     }
 
     /// Reads an item, also one that was never written.
-    pub(crate) async fn get(&self, pk: &str, sk: &str) -> Result<Item, Error> {
-        self.read_item(pk, sk).await.or_else(never_written)
+    pub(crate) fn get(&self, pk: &str, sk: &str) -> CallFuture<Item> {
+        CallFuture::new(
+            self.read_item(pk, sk)
+                .map(|read| read.or_else(never_written)),
+        )
     }
 }
 
@@ -70,17 +76,14 @@ impl Partition {
 
     /// Reads an item. One that was never written has no values, but a token and an ETag like any
     /// other.
-    pub async fn get(&self, sk: impl AsRef<str>) -> Result<Item, Error> {
-        self.bucket.get(&self.key, sk.as_ref()).await
+    pub fn get(&self, sk: impl AsRef<str>) -> CallFuture<Item> {
+        self.bucket.get(&self.key, sk.as_ref())
     }
 
     /// K2V's plain write. It replaces the values that its [token](Insert::token) covers, and all
     /// others become its siblings. [`set`](Self::set) leaves none.
-    pub fn insert(&self, sk: impl Into<String>, value: impl IntoData) -> Insert<'_> {
-        Insert {
-            bucket: &self.bucket,
-            op: BatchInsert::new(&self.key, sk, value),
-        }
+    pub fn insert(&self, sk: impl Into<String>, value: impl IntoData) -> Insert {
+        Insert::new(&self.bucket, BatchInsert::new(self.key(), sk, value))
     }
 
     /// Deletes the items whose sort keys begin with `prefix`, and returns their number. For other
@@ -88,12 +91,11 @@ impl Partition {
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the prefix is empty.
-    pub async fn delete_prefix(&self, prefix: impl Into<String>) -> Result<u64, Error> {
-        let deleted = self
+    pub fn delete_prefix(&self, prefix: impl Into<String>) -> CallFuture<u64> {
+        let deletion = self
             .bucket
-            .delete_batch(&[BatchDelete::all(&self.key).prefix(prefix)])
-            .await?;
-        Ok(deleted.into_iter().sum())
+            .delete_batch(&[BatchDelete::all(self.key()).prefix(prefix)]);
+        CallFuture::new(deletion.map_ok(|deleted| deleted.into_iter().sum()))
     }
 
     /// Reads and deletes the first items of a range in one step, so that each value goes to at most
@@ -106,72 +108,84 @@ impl Partition {
     /// After [`Error::OutcomeUnknown`], or if the future is dropped, items may be deleted that no
     /// client has received. A [`Queue`](crate::Queue) loses none. [`Error::InvalidArgument`] if the
     /// prefix, start or end of the range is empty.
-    pub async fn take(&self, range: &KeyRange) -> Result<Vec<Taken>, Error> {
-        self.take_waiting(range, Duration::ZERO).await
+    pub fn take(&self, range: &KeyRange) -> CallFuture<Vec<Taken>> {
+        self.take_waiting(range, Duration::ZERO)
     }
 
     /// Like [`take`](Self::take), but waits up to `wait` for the range to have an item.
-    pub async fn take_waiting(
-        &self,
-        range: &KeyRange,
-        wait: Duration,
-    ) -> Result<Vec<Taken>, Error> {
-        check_bounds([&range.prefix, &range.start, &range.end])?;
-        self.send_take(range, None, wait, op::parse_taken).await
+    pub fn take_waiting(&self, range: &KeyRange, wait: Duration) -> CallFuture<Vec<Taken>> {
+        let partition = self.clone();
+        let range = range.clone();
+        CallFuture::new(async move {
+            check_bounds([&range.prefix, &range.start, &range.end])?;
+            partition
+                .send_take(&range, None, wait, op::parse_taken)
+                .await
+        })
     }
 
     /// Waits until the item differs from the read or write that returned `token`, and reads it.
     /// `None` only if nothing changed within the timeout, which is rounded up to a second. If its
     /// node stops, the poll goes on through another, and fails if none answers.
-    pub async fn poll(
+    pub fn poll(
         &self,
         sk: impl AsRef<str>,
         token: &CausalityToken,
         timeout: Duration,
-    ) -> Result<Option<Item>, Error> {
-        let sk = sk.as_ref();
-        let started = Instant::now();
-        loop {
-            let left = timeout.saturating_sub(started.elapsed());
-            let part = Some(left.min(limits::POLL_TIMEOUT_DEFAULT));
-            let polled = self.bucket.poll_item(&self.key, sk, token, part).await;
-            let item = polled.or_else(|error| never_written(error).map(Some))?;
-            if item.is_some() || started.elapsed() >= timeout {
-                return Ok(item);
-            }
+    ) -> CallFuture<Option<Item>> {
+        let partition = self.clone();
+        let sk = sk.as_ref().to_owned();
+        let token = token.clone();
+        CallFuture::new(async move {
+            let started = Instant::now();
+            loop {
+                let left = timeout.saturating_sub(started.elapsed());
+                let part = Some(left.min(limits::POLL_TIMEOUT_DEFAULT));
+                let polled = partition
+                    .bucket
+                    .poll_item(partition.key(), &sk, &token, part)
+                    .await;
+                let item = polled.or_else(|error| never_written(error).map(Some))?;
+                if item.is_some() || started.elapsed() >= timeout {
+                    return Ok(item);
+                }
 
-            // A node that is stopping answers early.
-            tokio::time::sleep(limits::BACKOFF_BASE).await;
-        }
+                // A node that is stopping answers early.
+                tokio::time::sleep(limits::BACKOFF_BASE).await;
+            }
+        })
     }
 
     /// Waits until the item has a live value, and reads it. The item need not exist yet. To give
     /// up, drop the future, as `tokio::time::timeout` does.
-    pub async fn wait_for(&self, sk: impl AsRef<str>) -> Result<Item, Error> {
-        let sk = sk.as_ref();
-        let mut item = self.get(sk).await?;
-        while item.is_tombstone() {
-            item = self
-                .poll(sk, &item.token, limits::WATCH_POLL_TIMEOUT)
-                .await?
-                .unwrap_or(item);
-        }
-        Ok(item)
+    pub fn wait_for(&self, sk: impl AsRef<str>) -> CallFuture<Item> {
+        let partition = self.clone();
+        let sk = sk.as_ref().to_owned();
+        CallFuture::new(async move {
+            let mut item = partition.get(&sk).await?;
+            while item.is_tombstone() {
+                item = partition
+                    .poll(&sk, &item.token, limits::WATCH_POLL_TIMEOUT)
+                    .await?
+                    .unwrap_or(item);
+            }
+            Ok(item)
+        })
     }
 
     /// The items with their ETags, as a stream: see [`Bucket::items`].
     pub fn items(&self) -> Items {
-        self.bucket.items(&self.key).etags()
+        self.bucket.items(self.key()).etags()
     }
 
     /// The sort keys of the live items of a range, as a stream. No values are transferred.
     pub fn keys(&self, range: KeyRange) -> BoxStream<'static, Result<String, Error>> {
-        self.bucket.items(&self.key).range(range).keys()
+        self.bucket.items(self.key()).range(range).keys()
     }
 
     /// The content and then every change: see [`Bucket::watch_partitions`].
     pub fn watch(&self) -> Events {
-        self.bucket.watch_partitions([&self.key])
+        self.bucket.watch_partitions([self.key()])
     }
 
     /// A URL at which any HTTP client can `GET` the item without credentials. Nothing is sent.

@@ -2,6 +2,7 @@
 
 use crate::call::{Call, Line};
 use crate::error::{Error, InvalidArgument, InvalidResponse};
+use crate::future::CallFuture;
 use crate::item::{IntoData, Value};
 use crate::limits;
 use crate::nonce::nonce;
@@ -12,7 +13,7 @@ use crate::range::KeyRange;
 use crate::seconds::Seconds;
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
-use futures_util::{FutureExt, stream};
+use futures_util::{FutureExt, TryFutureExt, stream};
 use serde::Deserialize;
 use std::future::pending;
 use std::sync::Arc;
@@ -82,28 +83,26 @@ impl Queue {
     }
 
     /// Adds a job, and returns its random name.
-    pub async fn put(&self, value: impl IntoData) -> Result<String, Error> {
-        self.put_delayed(value, Duration::ZERO).await
+    pub fn put(&self, value: impl IntoData) -> CallFuture<String> {
+        self.put_delayed(value, Duration::ZERO)
     }
 
     /// Adds a job that is due after `delay`, and returns its random name.
-    pub async fn put_delayed(
-        &self,
-        value: impl IntoData,
-        delay: Duration,
-    ) -> Result<String, Error> {
+    pub fn put_delayed(&self, value: impl IntoData, delay: Duration) -> CallFuture<String> {
         let name = nonce();
-        self.partition
-            .transact(&[Op::enqueue(&name, value).delay(delay)])
-            .await?;
-        Ok(name)
+        let enqueuing = self
+            .partition
+            .transact(&[Op::enqueue(&name, value).delay(delay)]);
+        CallFuture::new(enqueuing.map_ok(|_| name))
     }
 
     /// Leases up to `limit` jobs (at most 1,000). Returns none if no job becomes due within `wait`,
     /// which outlasts an outage. Each job spends an attempt, so one that was taken before, or has
     /// only one attempt, comes alone. If the future is dropped, a job may still spend an attempt.
-    pub async fn take(&self, wait: Duration, limit: u64) -> Result<Vec<Job>, Error> {
-        self.take_until(wait, limit, pending(), drop).await
+    pub fn take(&self, wait: Duration, limit: u64) -> CallFuture<Vec<Job>> {
+        let queue = self.clone();
+
+        CallFuture::new(async move { queue.take_until(wait, limit, pending(), drop).await })
     }
 
     /// Like [`take`](Self::take), but the wait also ends at `stop`. If the request that is under
@@ -153,7 +152,7 @@ impl Queue {
 
     /// The jobs, without end. Each is taken only when it is asked for, and is [kept](Job::keep). An
     /// outage is no error. A worker that may be stopped needs [`jobs_until`](Self::jobs_until).
-    pub fn jobs(&self) -> BoxStream<'_, Result<Job, Error>> {
+    pub fn jobs(&self) -> BoxStream<'static, Result<Job, Error>> {
         self.jobs_until(pending::<()>())
     }
 
@@ -162,27 +161,31 @@ impl Queue {
     ///
     /// In an outage, the end can take [`limits::STOP_GRACE`] and cost an attempt.
     pub fn jobs_until<'a>(
-        &'a self,
+        &self,
         stop: impl Future + Send + 'a,
     ) -> BoxStream<'a, Result<Job, Error>> {
         let stop = async move { _ = stop.await }.shared();
-        let jobs = stream::unfold(stop, move |stop| async move {
-            let taken = self.take_until(Duration::MAX, 1, stop.clone(), drop).await;
+        let jobs = stream::unfold((self.clone(), stop), |(queue, stop)| async move {
+            let taken = queue.take_until(Duration::MAX, 1, stop.clone(), drop).await;
             let job = taken.map(|mut jobs| jobs.pop()).transpose()?;
-            Some((job.map(Job::keep), stop))
+            Some((job.map(Job::keep), (queue, stop)))
         });
         jobs.fuse().boxed()
     }
 
     /// Counts the jobs, with one request for each thousand. A job that moves meanwhile may count
     /// twice, or not at all.
-    pub async fn stats(&self) -> Result<QueueStats, Error> {
-        let mut stats = count(&self.partition).await?;
-        if let Some((_, target)) = &self.dead_letter {
-            let dead = count(target).await?;
-            stats.dead = dead.due + dead.delayed + dead.leased;
-        }
-        Ok(stats)
+    pub fn stats(&self) -> CallFuture<QueueStats> {
+        let queue = self.clone();
+
+        CallFuture::new(async move {
+            let mut stats = count(&queue.partition).await?;
+            if let Some((_, target)) = &queue.dead_letter {
+                let dead = count(target).await?;
+                stats.dead = dead.due + dead.delayed + dead.leased;
+            }
+            Ok(stats)
+        })
     }
 
     async fn take_live(
@@ -455,13 +458,17 @@ impl Job {
     }
 
     /// Keeps the job for `lease` from now on.
-    pub async fn extend(&self, lease: Duration) -> Result<bool, Error> {
-        let mut current = self.lease.lock().await;
-        let is_held = current.extend(lease).await?;
-        if !is_held {
-            current.report_loss(&self.queue.reporter);
-        }
-        Ok(is_held)
+    pub fn extend(&self, lease: Duration) -> CallFuture<bool> {
+        let current = Arc::clone(&self.lease);
+        let reporter = self.queue.reporter.clone();
+        CallFuture::new(async move {
+            let mut current = current.lock().await;
+            let is_held = current.extend(lease).await?;
+            if !is_held {
+                current.report_loss(&reporter);
+            }
+            Ok(is_held)
+        })
     }
 
     fn settled(&self, lease: &mut JobLease, outcome: Result<bool, Error>) -> Result<bool, Error> {

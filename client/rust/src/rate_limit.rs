@@ -3,6 +3,7 @@
 use crate::call::Call;
 use crate::client::K2vClient;
 use crate::error::{Error, FailureReason, InvalidArgument};
+use crate::future::CallFuture;
 use crate::partition::Partition;
 use crate::seconds::Seconds;
 use serde::Deserialize;
@@ -57,8 +58,12 @@ impl RateLimit {
     /// # Errors
     /// [`Error::InvalidArgument`] if the key is empty, the window is zero, or the cost is not from
     /// 1 to the limit.
-    pub async fn hit(&self, key: impl Into<String>, cost: u32) -> Result<Hit, Error> {
-        let counter = self.counter(&key.into())?;
+    pub fn hit(&self, key: impl Into<String>, cost: u32) -> CallFuture<Hit> {
+        CallFuture::new(self.clone().count(key.into(), cost))
+    }
+
+    async fn count(self, key: String, cost: u32) -> Result<Hit, Error> {
+        let counter = self.counter(&key)?;
         if !(1..=self.limit).contains(&cost) {
             return Err(InvalidArgument::Cost { limit: self.limit }.into());
         }
@@ -96,11 +101,10 @@ impl RateLimit {
     }
 
     /// Forgets the hits of a key. Its next hit begins a new window.
-    pub async fn reset(&self, key: impl Into<String>) -> Result<(), Error> {
-        self.partition
-            .delete(self.counter(&key.into())?)
-            .await
-            .map(drop)
+    pub fn reset(&self, key: impl Into<String>) -> CallFuture<()> {
+        let limit = self.clone();
+        let key = key.into();
+        CallFuture::new(async move { limit.partition.delete(limit.counter(&key)?).await.map(drop) })
     }
 
     /// Different limits on one key must not share a counter.
@@ -133,18 +137,22 @@ pub struct ItemLimits {
 impl K2vClient {
     /// The limits of the node that answers. `None` if the server lacks Troupe's extensions of K2V.
     /// It needs no permission.
-    pub async fn item_limits(&self) -> Result<Option<ItemLimits>, Error> {
-        match self.send(&Call::item_limits()).await {
-            Ok(answer) => answer.json(|body| Ok(Some(serde_json::from_slice(body)?))),
-            Err(error @ Error::SlowDown(_)) => Err(error),
-            Err(error)
-                if error
-                    .remote()
-                    .is_some_and(|remote| remote.status.is_client_error()) =>
-            {
-                Ok(None)
+    pub fn item_limits(&self) -> CallFuture<Option<ItemLimits>> {
+        let client = self.clone();
+
+        CallFuture::new(async move {
+            match client.send(&Call::item_limits()).await {
+                Ok(answer) => answer.json(|body| Ok(Some(serde_json::from_slice(body)?))),
+                Err(error @ Error::SlowDown(_)) => Err(error),
+                Err(error)
+                    if error
+                        .remote()
+                        .is_some_and(|remote| remote.status.is_client_error()) =>
+                {
+                    Ok(None)
+                }
+                Err(error) => Err(error),
             }
-            Err(error) => Err(error),
-        }
+        })
     }
 }

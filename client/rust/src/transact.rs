@@ -4,15 +4,18 @@ use crate::batch::check_count;
 use crate::call::{Call, Line};
 use crate::error::{Error, InvalidResponse};
 use crate::expiry::{self, Expiry, expiry_methods};
+use crate::future::{CallFuture, Deferred};
 use crate::item::{IntoData, Item};
 use crate::op::{Condition, Op, OpResult, Taken, condition_methods};
 use crate::partition::Partition;
 use crate::retry::Safety;
 use crate::token::ETag;
 use crate::write::Written;
-use futures_util::future::BoxFuture;
+use futures_util::TryFutureExt;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 impl Partition {
@@ -36,18 +39,18 @@ impl Partition {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn transact(&self, ops: &[Op]) -> Result<Vec<OpResult>, Error> {
-        self.transact_into(ops, None, Line::Usual, Ok).await
+    pub fn transact(&self, ops: &[Op]) -> CallFuture<Vec<OpResult>> {
+        self.transact_owned(ops.to_vec(), Ok)
     }
 
     /// Writes a value in place of all that the item has, and of its expiry. Concurrent calls leave
     /// no siblings.
-    pub fn set(&self, sk: impl Into<String>, value: impl IntoData) -> Write<'_, Written> {
+    pub fn set(&self, sk: impl Into<String>, value: impl IntoData) -> Write<Written> {
         self.write(Op::set(sk, value), written)
     }
 
     /// Writes a value only if the item has no live one. Of concurrent creators, one succeeds.
-    pub fn create(&self, sk: impl Into<String>, value: impl IntoData) -> Write<'_, Written> {
+    pub fn create(&self, sk: impl Into<String>, value: impl IntoData) -> Write<Written> {
         self.set(sk, value).if_absent()
     }
 
@@ -57,18 +60,18 @@ impl Partition {
         sk: impl Into<String>,
         value: impl IntoData,
         etag: &ETag,
-    ) -> Write<'_, Written> {
+    ) -> Write<Written> {
         self.set(sk, value).if_match(etag)
     }
 
     /// Deletes an item, and returns whether it existed: always false for an access key that may not
     /// read. [`Bucket::delete_item`](crate::Bucket::delete_item) deletes only what a token covers.
-    pub fn delete(&self, sk: impl Into<String>) -> Write<'_, bool> {
+    pub fn delete(&self, sk: impl Into<String>) -> Write<bool> {
         self.write(Op::delete(sk), |result| Ok(result.existed == Some(true)))
     }
 
     /// Deletes an item, and returns what it was. `None` if it had no live value.
-    pub fn pop(&self, sk: impl Into<String>) -> Write<'_, Option<Taken>> {
+    pub fn pop(&self, sk: impl Into<String>) -> Write<Option<Taken>> {
         self.write(Op::delete(sk).and_get(), |result| {
             let values = result.values.ok_or(InvalidResponse::MissingField("v"))?;
             let taken = Taken::new(result.sort_key, &values, &result.values_expire)?;
@@ -82,7 +85,7 @@ impl Partition {
     /// # Errors
     /// [`Error::PreconditionFailed`] if the item is not one integer, or if the sum would leave 64
     /// bits or its bounds.
-    pub fn incr(&self, sk: impl Into<String>, by: i64) -> Write<'_, i64> {
+    pub fn incr(&self, sk: impl Into<String>, by: i64) -> Write<i64> {
         self.write(Op::incr(sk, by), |result| {
             result.sum.ok_or(InvalidResponse::MissingField("sum"))
         })
@@ -90,7 +93,7 @@ impl Partition {
 
     /// Changes the expiry of an item, and returns whether it existed. The value stays, and gets a
     /// new ETag.
-    pub fn touch(&self, sk: impl Into<String>, expiry: Expiry) -> Write<'_, bool> {
+    pub fn touch(&self, sk: impl Into<String>, expiry: Expiry) -> Write<bool> {
         self.write(Op::touch(sk, expiry), |result| {
             Ok(result.existed == Some(true))
         })
@@ -98,27 +101,27 @@ impl Partition {
 
     /// Sets several items, all or none. More than one [transaction](Self::transact) holds is an
     /// error.
-    pub async fn set_many(
+    pub fn set_many(
         &self,
         items: impl IntoIterator<Item = (impl Into<String>, impl IntoData)>,
         expiry: Expiry,
-    ) -> Result<Vec<Written>, Error> {
+    ) -> CallFuture<Vec<Written>> {
         let ops: Vec<_> = items
             .into_iter()
             .map(|(sk, value)| Op::set(sk, value).expiry(expiry))
             .collect();
-        self.transact_into(&ops, None, Line::Usual, written).await
+        self.transact_owned(ops, written)
     }
 
     /// Reads several items at one instant, and returns each under its sort key. A missing item has
     /// no values. More than one [transaction](Self::transact) holds is an error.
-    pub async fn get_many(
+    pub fn get_many(
         &self,
         keys: impl IntoIterator<Item = impl Into<String>>,
-    ) -> Result<BTreeMap<String, Item>, Error> {
+    ) -> CallFuture<BTreeMap<String, Item>> {
         let keys: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
         let ops: Vec<_> = keys.into_iter().map(Op::get).collect();
-        let entries = self.transact_into(&ops, None, Line::Usual, |result| {
+        let entries = self.transact_owned(ops, |result| {
             let values = result.values.ok_or(InvalidResponse::MissingField("v"))?;
             let expires = expiry::times(&result.values_expire, values.len())?;
             let token = result.token.ok_or(InvalidResponse::NoToken)?;
@@ -132,19 +135,34 @@ impl Partition {
                 },
             ))
         });
-        Ok(entries.await?.into_iter().collect())
+        CallFuture::new(entries.map_ok(BTreeMap::from_iter))
     }
 
-    pub(crate) fn write<T>(&self, op: Op, convert: Convert<T>) -> Write<'_, T> {
-        Write {
-            partition: self,
+    pub(crate) fn write<T>(&self, op: Op, convert: Convert<T>) -> Write<T> {
+        Write(Deferred::new(WriteOptions {
+            partition: self.clone(),
             op,
             condition: None,
             expiry: None,
+            min: None,
+            max: None,
             patience: None,
             line: Line::Usual,
             convert,
-        }
+        }))
+    }
+
+    fn transact_owned<T: Send + 'static>(
+        &self,
+        ops: Vec<Op>,
+        convert: Convert<T>,
+    ) -> CallFuture<Vec<T>> {
+        let partition = self.clone();
+        CallFuture::new(async move {
+            partition
+                .transact_into(&ops, None, Line::Usual, convert)
+                .await
+        })
     }
 
     async fn transact_into<T>(
@@ -191,64 +209,73 @@ impl Partition {
 /// then await it.
 #[derive(Debug)]
 #[must_use = "a write does nothing until it is awaited"]
-pub struct Write<'a, T> {
-    partition: &'a Partition,
+pub struct Write<T>(Deferred<'static, WriteOptions<T>, Result<T, Error>>);
+
+struct WriteOptions<T> {
+    partition: Partition,
     op: Op,
     condition: Option<Condition>,
     expiry: Option<Expiry>,
+    min: Option<i64>,
+    max: Option<i64>,
     patience: Option<Duration>,
     line: Line,
     convert: Convert<T>,
 }
 
-impl Write<'_, Written> {
-    expiry_methods!(expiry);
+impl Write<Written> {
+    expiry_methods!(0.options().expiry);
 }
 
-impl Write<'_, i64> {
-    expiry_methods!(expiry);
+impl Write<i64> {
+    expiry_methods!(0.options().expiry);
 
     /// Only if the sum is at least this.
-    pub fn min(self, min: i64) -> Self {
-        Self {
-            op: self.op.min(min),
-            ..self
-        }
+    pub fn min(mut self, min: i64) -> Self {
+        self.0.options().min = Some(min);
+        self
     }
 
     /// Only if the sum is at most this.
-    pub fn max(self, max: i64) -> Self {
-        Self {
-            op: self.op.max(max),
-            ..self
-        }
+    pub fn max(mut self, max: i64) -> Self {
+        self.0.options().max = Some(max);
+        self
     }
 }
 
-impl<T> Write<'_, T> {
-    condition_methods!(condition);
+impl<T: Send + 'static> Write<T> {
+    condition_methods!(0.options().condition);
 
     /// Returns a 429 instead of waiting for longer than this.
-    pub(crate) fn patience(self, patience: Option<Duration>) -> Self {
-        Self { patience, ..self }
+    pub(crate) fn patience(mut self, patience: Option<Duration>) -> Self {
+        self.0.options().patience = patience;
+        self
     }
 
     /// For a write that renews or ends a lease.
-    pub(crate) fn on_lease(self) -> Self {
-        Self {
-            line: Line::Leases,
-            ..self
-        }
+    pub(crate) fn on_lease(mut self) -> Self {
+        self.0.options().line = Line::Leases;
+        self
     }
 
     /// Sends the write. `None` if its condition does not hold.
     pub(crate) async fn unless_refused(self) -> Result<Option<T>, Error> {
-        match self.send().await {
+        match self.await {
             Err(Error::PreconditionFailed(_)) => Ok(None),
             outcome => outcome.map(Some),
         }
     }
+}
 
+impl<T: Send + 'static> Future for Write<T> {
+    type Output = Result<T, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.poll(context, WriteOptions::send)
+    }
+}
+
+impl<T> WriteOptions<T> {
     async fn send(self) -> Result<T, Error> {
         let mut op = self.op;
         if let Some(condition) = &self.condition {
@@ -258,20 +285,18 @@ impl<T> Write<'_, T> {
         if let Some(expiry) = self.expiry {
             op = op.expiry(expiry);
         }
+        if let Some(min) = self.min {
+            op = op.min(min);
+        }
+        if let Some(max) = self.max {
+            op = op.max(max);
+        }
+
         Ok(self
             .partition
             .transact_into(&[op], self.patience, self.line, self.convert)
             .await?
             .remove(0))
-    }
-}
-
-impl<'a, T: Send + 'a> IntoFuture for Write<'a, T> {
-    type Output = Result<T, Error>;
-    type IntoFuture = BoxFuture<'a, Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.send())
     }
 }
 

@@ -3,18 +3,20 @@
 use crate::batch::BatchInsert;
 use crate::error::Error;
 use crate::expiry::{Expiry, expiry_methods};
+use crate::future::Deferred;
 use crate::item::{Item, Value};
 use crate::limits;
 use crate::op::Op;
 use crate::partition::Partition;
 use crate::retry::jittered_pause;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer, ser};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 /// Computes the value to write, and the result of the update if that write succeeds.
 type Change<'a, T> = Box<dyn FnMut(&Item) -> Result<(Value, T), Error> + Send + 'a>;
@@ -30,17 +32,32 @@ fn new_expiry(given: Option<Expiry>, replaced: &Item) -> Expiry {
 /// options, then await it.
 ///
 /// The new value expires when the old one would have, unless an option says otherwise.
+///
+/// It is `'static` unless its function borrows something.
+#[derive(Debug)]
 #[must_use = "an update does nothing until it is awaited"]
-pub struct Update<'a, T> {
-    partition: &'a Partition,
+pub struct Update<'a, T>(Deferred<'a, UpdateOptions<'a, T>, Result<T, Error>>);
+
+struct UpdateOptions<'a, T> {
+    partition: Partition,
     sk: String,
     change: Change<'a, T>,
     expiry: Option<Expiry>,
 }
 
 impl<T> Update<'_, T> {
-    expiry_methods!(expiry);
+    expiry_methods!(0.options().expiry);
+}
 
+impl<'a, T: Send + 'a> Future for Update<'a, T> {
+    type Output = Result<T, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.poll(context, UpdateOptions::run)
+    }
+}
+
+impl<T> UpdateOptions<'_, T> {
     async fn run(mut self) -> Result<T, Error> {
         for round in 0..limits::UPDATE_ROUNDS_MAX {
             pause_before(round).await;
@@ -65,43 +82,41 @@ impl<T> Update<'_, T> {
     }
 }
 
-impl<'a, T: Send + 'a> IntoFuture for Update<'a, T> {
-    type Output = Result<T, Error>;
-    type IntoFuture = BoxFuture<'a, Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
-    }
-}
-
-impl<T> fmt::Debug for Update<'_, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Update")
-            .field("pk", &self.partition.key)
-            .field("sk", &self.sk)
-            .finish_non_exhaustive()
-    }
-}
-
 /// A merge of the concurrent values of one item, made by [`Partition::resolve`]. Set its options,
 /// then await it.
 ///
 /// The merged value expires with the last of the values that it replaces, and never if one of them
 /// is permanent, unless an option says otherwise. An item without a conflict is not written, so it
 /// keeps its expiry.
+///
+/// It is `'static` unless its resolver borrows something.
+#[derive(Debug)]
 #[must_use = "a merge does nothing until it is awaited"]
-pub struct Resolve<'a> {
-    partition: &'a Partition,
+pub struct Resolve<'a>(Deferred<'a, ResolveOptions<'a>, Result<Value, Error>>);
+
+struct ResolveOptions<'a> {
+    partition: Partition,
     sk: String,
-    resolver: &'a (dyn Resolver + Sync),
+    resolver: Box<dyn Resolver + Send + 'a>,
     expiry: Option<Expiry>,
 }
 
 impl Resolve<'_> {
-    expiry_methods!(expiry);
+    expiry_methods!(0.options().expiry);
+}
 
+impl Future for Resolve<'_> {
+    type Output = Result<Value, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.poll(context, ResolveOptions::run)
+    }
+}
+
+impl ResolveOptions<'_> {
     async fn run(self) -> Result<Value, Error> {
-        let Partition { bucket, key } = self.partition;
+        let bucket = &self.partition.bucket;
+        let key = self.partition.key();
         for round in 0..limits::UPDATE_ROUNDS_MAX {
             let mut item = match bucket.read_item(key, &self.sk).await {
                 Err(Error::NoSuchKey(_)) => return Ok(Value::Tombstone),
@@ -119,24 +134,6 @@ impl Resolve<'_> {
         Err(Error::StillConflicting {
             rounds: limits::UPDATE_ROUNDS_MAX,
         })
-    }
-}
-
-impl<'a> IntoFuture for Resolve<'a> {
-    type Output = Result<Value, Error>;
-    type IntoFuture = BoxFuture<'a, Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
-    }
-}
-
-impl fmt::Debug for Resolve<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Resolve")
-            .field("pk", &self.partition.key)
-            .field("sk", &self.sk)
-            .finish_non_exhaustive()
     }
 }
 
@@ -159,7 +156,7 @@ impl Partition {
     /// # }
     /// ```
     pub fn update<'a, V: Into<Value>>(
-        &'a self,
+        &self,
         sk: impl Into<String>,
         mut change: impl FnMut(Option<&Bytes>) -> V + Send + 'a,
     ) -> Update<'a, Value> {
@@ -167,12 +164,7 @@ impl Partition {
             let value: Value = change(item.value()?).into();
             Ok((value.clone(), value))
         });
-        Update {
-            partition: self,
-            sk: sk.into(),
-            change,
-            expiry: None,
-        }
+        self.update_with(sk.into(), change)
     }
 
     /// Like [`update`](Self::update), for a value in JSON.
@@ -187,7 +179,7 @@ impl Partition {
     /// # }
     /// ```
     pub fn update_json<'a, T: Serialize + DeserializeOwned>(
-        &'a self,
+        &self,
         sk: impl Into<String>,
         mut change: impl FnMut(Option<T>) -> T + Send + 'a,
     ) -> Update<'a, T> {
@@ -195,12 +187,7 @@ impl Partition {
             let changed = change(item.json()?);
             Ok((Value::Data(to_json(&changed)?), changed))
         });
-        Update {
-            partition: self,
-            sk: sk.into(),
-            change,
-            expiry: None,
-        }
+        self.update_with(sk.into(), change)
     }
 
     /// Merges an item's concurrent values, if it has several, and returns its final value. This
@@ -214,21 +201,30 @@ impl Partition {
     /// ```no_run
     /// # async fn example(notes: k2v_client::Partition) -> Result<(), k2v_client::Error> {
     /// use k2v_client::LastBy;
-    /// notes.resolve("today", &LastBy(|data: &[u8]| data.len())).await?;
+    /// notes.resolve("today", LastBy(|data: &[u8]| data.len())).await?;
     /// # Ok(())
     /// # }
     /// ```
     pub fn resolve<'a>(
-        &'a self,
+        &self,
         sk: impl Into<String>,
-        resolver: &'a (impl Resolver + Sync),
+        resolver: impl Resolver + Send + 'a,
     ) -> Resolve<'a> {
-        Resolve {
-            partition: self,
+        Resolve(Deferred::new(ResolveOptions {
+            partition: self.clone(),
             sk: sk.into(),
-            resolver,
+            resolver: Box::new(resolver),
             expiry: None,
-        }
+        }))
+    }
+
+    fn update_with<'a, T>(&self, sk: String, change: Change<'a, T>) -> Update<'a, T> {
+        Update(Deferred::new(UpdateOptions {
+            partition: self.clone(),
+            sk,
+            change,
+            expiry: None,
+        }))
     }
 }
 

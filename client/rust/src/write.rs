@@ -4,7 +4,9 @@
 //! server sends no ETags. So a client that has not yet seen an ETag reads the item before it
 //! writes, and refuses the write if the answer has none. The answer to the write is checked too.
 
-use futures_util::future::BoxFuture;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
 use serde::Deserialize;
 
 use crate::batch::{BatchInsert, check_count};
@@ -13,6 +15,7 @@ use crate::call::Call;
 use crate::client::CallResponse;
 use crate::error::{Error, InvalidResponse};
 use crate::expiry::expiry_methods;
+use crate::future::{CallFuture, Deferred};
 use crate::token::{CausalityToken, ETag};
 
 /// The result of a write. It serves the next write of the item without a read.
@@ -35,35 +38,42 @@ pub struct Written {
 /// [repeated](crate::RetryPolicy). A write whose future is dropped may be applied too.
 #[derive(Debug)]
 #[must_use = "a write does nothing until it is awaited"]
-pub struct Insert<'a> {
-    pub(crate) bucket: &'a Bucket,
-    pub(crate) op: BatchInsert,
+pub struct Insert(Deferred<'static, InsertOptions, Result<Written, Error>>);
+
+struct InsertOptions {
+    bucket: Bucket,
+    op: BatchInsert,
 }
 
-impl Insert<'_> {
+impl Insert {
+    pub(crate) fn new(bucket: &Bucket, op: BatchInsert) -> Self {
+        let bucket = bucket.clone();
+        Self(Deferred::new(InsertOptions { bucket, op }))
+    }
+
     /// Replaces what `token` covers.
     pub fn token(mut self, token: &CausalityToken) -> Self {
-        self.op.token = Some(token.clone());
+        self.0.options().op.token = Some(token.clone());
         self
     }
 
-    expiry_methods!(op.expiry);
+    expiry_methods!(0.options().op.expiry);
+}
 
-    async fn send(self) -> Result<Written, Error> {
-        let call = Call::write(&self.bucket.name, &self.op)?;
-        self.bucket
-            .require_extensions(std::slice::from_ref(&self.op))
-            .await?;
-        self.bucket.client.write(&call, CallResponse::written).await
+impl Future for Insert {
+    type Output = Result<Written, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.poll(context, InsertOptions::send)
     }
 }
 
-impl<'a> IntoFuture for Insert<'a> {
-    type Output = Result<Written, Error>;
-    type IntoFuture = BoxFuture<'a, Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.send())
+impl InsertOptions {
+    async fn send(self) -> Result<Written, Error> {
+        let Self { bucket, op } = self;
+        let call = Call::write(&bucket.name, &op)?;
+        bucket.require_extensions(&[op]).await?;
+        bucket.client.write(&call, CallResponse::written).await
     }
 }
 
@@ -87,18 +97,25 @@ impl Bucket {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn write_batch(&self, ops: &[BatchInsert]) -> Result<Vec<Written>, Error> {
-        if ops.is_empty() {
-            return Ok(Vec::new());
-        }
-        let call = Call::insert_batch(&self.name, ops)?.asking_for_tokens();
-        self.require_extensions(ops).await?;
-        let parse = |body: &[u8]| -> Result<_, InvalidResponse> {
-            let written: Vec<Written> = serde_json::from_slice(body)?;
-            check_count(ops.len(), written.len())?;
-            Ok(written)
-        };
-        self.client.write(&call, |answer| answer.json(parse)).await
+    pub fn write_batch(&self, ops: &[BatchInsert]) -> CallFuture<Vec<Written>> {
+        let bucket = self.clone();
+        let ops = ops.to_vec();
+        CallFuture::new(async move {
+            if ops.is_empty() {
+                return Ok(Vec::new());
+            }
+            let call = Call::insert_batch(&bucket.name, &ops)?.asking_for_tokens();
+            bucket.require_extensions(&ops).await?;
+            let parse = |body: &[u8]| -> Result<_, InvalidResponse> {
+                let written: Vec<Written> = serde_json::from_slice(body)?;
+                check_count(ops.len(), written.len())?;
+                Ok(written)
+            };
+            bucket
+                .client
+                .write(&call, |answer| answer.json(parse))
+                .await
+        })
     }
 
     /// Fails if a read of the first item shows that the server lacks the extensions.

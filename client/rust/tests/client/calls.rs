@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use k2v_client::{
-    BatchDelete, BatchInsert, BatchRead, Error, ErrorClass, K2vClient, KeyRange, PartitionCounts,
-    PollRange, RetryPolicy, Value,
+    BatchDelete, BatchInsert, BatchRead, Error, ErrorClass, Expiry, K2vClient, KeyRange, Lock, Op,
+    PartitionCounts, PollRange, Queue, RateLimit, RetryPolicy, Union, Value,
 };
 
 use crate::server::{BUCKET, Fault, KEY, REGION, SECRET, Server};
@@ -314,4 +314,55 @@ fn clients_and_streams_move_between_threads() {
     check_send::<k2v_client::Events>();
     check_send::<Error>();
     check_sync::<Error>();
+}
+
+/// The compiler checks that they are owned. That none of them has begun is checked at the end.
+#[tokio::test]
+async fn calls_outlive_their_handles_and_arguments_and_begin_only_when_polled() {
+    fn owned(call: impl Future + Send + 'static) {
+        drop(call);
+    }
+    let server = Server::start().await;
+    let bucket = server.bucket();
+    let items = bucket.partition("p");
+    let text = String::from("k");
+    let key = text.as_str();
+    let token = "t".into();
+    let range = KeyRange::all();
+    let time = std::time::Duration::from_secs(1);
+
+    owned(items.get(key));
+    owned(items.get_many([key]));
+    owned(items.set(key, key).expires_in(time));
+    owned(items.set_many([(key, key)], Expiry::Never));
+    owned(items.insert(key, key).token(&token));
+    owned(items.incr(key, 1).max(9));
+    owned(items.transact(&[Op::get(key)]));
+    owned(items.update(key, |_| "v"));
+    owned(items.resolve(key, Union::lines()));
+    owned(items.take(&range));
+    owned(items.poll(key, &token, time));
+    owned(items.wait_for(key));
+    owned(bucket.read_index(&range));
+    owned(bucket.insert_item(key, key, key, Some(&token)));
+    owned(bucket.write_batch(&[BatchInsert::new(key, key, key)]));
+    owned(bucket.delete_partitions(key));
+    owned(bucket.revoke(key));
+    owned(Lock::new(&items, key).acquire());
+    owned(Queue::new(&items).put(key));
+    owned(Queue::new(&items).take(time, 1));
+    owned(RateLimit::new(&items, 1, time).hit(key, 1));
+
+    let write = tokio::spawn(server.bucket().insert_item(key, key, key, None));
+    write.await.unwrap().unwrap();
+    assert_eq!(server.arrived().len(), 1);
+}
+
+#[tokio::test]
+#[should_panic = "must be set before it is polled"]
+async fn a_condition_that_comes_too_late_is_not_ignored() {
+    let server = Server::start().await;
+    let mut write = server.bucket().partition("p").set("k", "v");
+    assert!(futures_util::FutureExt::now_or_never(&mut write).is_none());
+    drop(write.if_absent());
 }

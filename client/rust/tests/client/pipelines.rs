@@ -236,8 +236,7 @@ async fn the_shorter_timeout_of_a_write_leaves_a_read_running() {
     let _held = hold_clock();
     let node = Node::start().await;
     let bucket = node.bucket();
-    let items = bucket.partition("p");
-    let write = tokio::spawn(async move { items.incr("n", 1).await });
+    let write = tokio::spawn(bucket.partition("p").incr("n", 1));
     let read = get(&bucket, "a");
     let request = node.accept().await;
 
@@ -352,7 +351,7 @@ fn a_blocked_worker_thread_holds_up_no_call_that_is_being_gathered() {
     let (_end, until_end) = mpsc::channel::<()>();
     runtime.spawn(async move {
         let items = bucket.partition("p");
-        let mut calls = Box::pin(join_all(["a", "b"].map(|sk| items.get(sk))));
+        let mut calls = join_all(["a", "b"].map(|sk| items.get(sk)));
         // This task goes to the back of the worker's queue, behind the attempts of its calls.
         let mut has_begun = false;
         poll_fn(|context| {

@@ -457,7 +457,7 @@ impl Task {
             }
             "resolve" => {
                 let merge = |values: &[Value]| Value::Data(joined(values, "+").into());
-                expiring!(items.resolve(key(), &merge), step);
+                expiring!(items.resolve(key(), merge), step);
                 Json::Null
             }
             "write" => {

@@ -150,16 +150,16 @@ async fn resolving_writes_only_where_there_is_a_conflict() {
     let bucket = server.bucket();
     let partition = server.bucket().partition("p");
     assert_eq!(
-        partition.resolve("s", &Union::lines()).await.unwrap(),
+        partition.resolve("s", Union::lines()).await.unwrap(),
         Value::Tombstone
     );
     bucket.insert_item("p", "s", "a\n", None).await.unwrap();
-    let value = partition.resolve("s", &Union::lines()).await.unwrap();
+    let value = partition.resolve("s", Union::lines()).await.unwrap();
     assert_eq!((value, server.store().count()), ("a\n".into(), 1));
 
     bucket.insert_item("p", "s", "b\n", None).await.unwrap();
     assert_eq!(
-        partition.resolve("s", &Union::lines()).await.unwrap(),
+        partition.resolve("s", Union::lines()).await.unwrap(),
         "a\nb\n".into()
     );
     assert_eq!(
@@ -185,7 +185,7 @@ async fn a_sibling_that_appears_while_resolving_is_merged_too() {
         server
             .bucket()
             .partition("p")
-            .resolve("s", &interrupted)
+            .resolve("s", interrupted)
             .await
             .unwrap(),
         "a\nb\nc\n".into()
