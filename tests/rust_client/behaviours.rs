@@ -11,10 +11,10 @@ use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
 use k2v_client::{
-    BatchDelete, BatchInsert, BatchRead, Bucket, Call, ClientBuilder, Delegation, Error,
-    ErrorClass, Event, Events, Expiry, FailureReason, Items, K2vClient, KeyRange, Lock, Op,
-    Partition, Queue, QueueStats, RateLimit, ResetReason, RetryPolicy, Scope, Union, Value,
-    to_json,
+    AsJson, BatchDelete, BatchInsert, BatchRead, Bucket, Call, ClientBuilder, Delegation, Error,
+    ErrorClass, Event, Events, Expiry, FailureReason, InvalidArgument, Items, K2vClient, KeyRange,
+    Lock, Op, Partition, Queue, QueueStats, RateLimit, ResetReason, RetryPolicy, Scope, Union,
+    Value,
 };
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -242,10 +242,7 @@ async fn values_round_trip(partition: &Partition) {
             Some(&value)
         );
     }
-    partition
-        .set("s", to_json(&("ann", 7)).unwrap())
-        .await
-        .unwrap();
+    partition.set("s", AsJson(("ann", 7))).await.unwrap();
     assert_eq!(
         partition.get("s").await.unwrap().json().unwrap(),
         Some(("ann".to_owned(), 7))
@@ -1905,7 +1902,7 @@ async fn widest_action_must_be_spelt_out(partition: &Partition, bucket: &Bucket,
     );
     assert!(matches!(
         partition.update_json("a", |_| f64::NAN).await,
-        Err(Error::Json(_))
+        Err(Error::InvalidArgument(InvalidArgument::Value(_)))
     ));
     let everything = delegated(
         bucket,

@@ -29,4 +29,5 @@ mod records;
 mod scripts;
 mod terminal;
 mod transfer;
+mod typed;
 mod watch;

@@ -8,7 +8,8 @@ use crate::client::{CallResponse, K2vClient};
 use crate::error::{Error, InvalidArgument};
 use crate::expiry::Expiry;
 use crate::future::CallFuture;
-use crate::item::{Entry, IntoData, Item};
+use crate::item::{Entry, Item};
+use crate::json::TryIntoData;
 use crate::poll::{self, Changes, PollRange};
 use crate::range::{KeyRange, Page, check_bounds};
 use crate::setting::cleaned;
@@ -57,7 +58,7 @@ impl K2vClient {
         bucket: impl AsRef<str>,
         pk: impl AsRef<str>,
         sk: impl AsRef<str>,
-        value: impl IntoData,
+        value: impl TryIntoData,
         token: Option<&CausalityToken>,
     ) -> CallFuture<()> {
         self.bucket(bucket.as_ref())
@@ -155,7 +156,7 @@ impl Bucket {
         &self,
         pk: impl AsRef<str>,
         sk: impl AsRef<str>,
-        value: impl IntoData,
+        value: impl TryIntoData,
         token: Option<&CausalityToken>,
     ) -> CallFuture<()> {
         let call = Call::insert_item(&self.name, pk.as_ref(), sk.as_ref(), value, token);

@@ -3,7 +3,8 @@
 use crate::batch::{BatchDelete, BatchInsert, BatchRead};
 use crate::error::InvalidArgument;
 use crate::expiry::{Expiry, whole_seconds};
-use crate::item::{IntoData, Value};
+use crate::item::Value;
+use crate::json::TryIntoData;
 use crate::op::{Condition, Op, WireTake};
 use crate::poll::{PollRange, WireQuery};
 use crate::range::KeyRange;
@@ -130,9 +131,10 @@ impl Call {
         bucket: &str,
         pk: &str,
         sk: &str,
-        value: impl IntoData,
+        value: impl TryIntoData,
         token: Option<&CausalityToken>,
     ) -> Result<Self, InvalidArgument> {
+        let value = value.try_into_data().map_err(InvalidArgument::Value)?;
         Self::write(
             bucket,
             &BatchInsert {
@@ -307,6 +309,7 @@ impl Call {
         }
         for op in ops {
             sort_key(op.sort_key())?;
+            op.check_value()?;
         }
         let safety = if ops.iter().all(Op::is_read) {
             Safety::Read

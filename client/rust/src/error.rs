@@ -171,8 +171,8 @@ pub enum Error {
         /// The number of live values.
         count: usize,
     },
-    /// A value is not the JSON of the wanted type, or has no JSON form.
-    #[error("the value cannot be converted from or to JSON")]
+    /// A stored value is not the JSON of the wanted type.
+    #[error("the stored value is not JSON of the wanted type")]
     Json(#[source] serde_json::Error),
     /// The server lacks Troupe's extensions of K2V: it sent no ETag, or no stream of events.
     /// Nothing was written.
@@ -185,6 +185,9 @@ pub enum Error {
 pub enum ErrorClass {
     /// The call is wrong for this server or this data, and would fail again.
     InvalidRequest,
+    /// The call was served, but the stored value does not parse. Its writer is at fault, or the type
+    /// has changed.
+    InvalidData,
     /// The credentials do not allow the call.
     Denied,
     /// A condition did not hold: read again and decide.
@@ -308,8 +311,8 @@ impl Error {
             | Self::ResponseTooLarge { .. }
             | Self::InvalidArgument(_)
             | Self::Siblings { .. }
-            | Self::Json(_)
             | Self::Unsupported => ErrorClass::InvalidRequest,
+            Self::Json(_) => ErrorClass::InvalidData,
             Self::AccessDenied(_)
             | Self::ClockSkew(_)
             | Self::WrongRegion(_)
@@ -691,6 +694,15 @@ pub enum InvalidArgument {
         "a write takes a causality token or a condition, not both: a condition replaces all values"
     )]
     TokenAndCondition,
+    /// A value has no JSON form.
+    #[error("the value has no JSON form")]
+    Value(#[source] serde_json::Error),
+    /// The function of [`update_json`](crate::Partition::update_json) has returned `None`, or
+    /// something else that is `null` in JSON.
+    #[error(
+        "the update would store `null`: with `try_update_json`, return `Edit::Delete`, `Edit::Keep` or `Edit::Set`"
+    )]
+    NullUpdate,
     /// A deletion has an expiry.
     #[error("a deletion takes no expiry: to delete later, write the value with one")]
     ExpiringDeletion,

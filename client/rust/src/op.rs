@@ -2,11 +2,13 @@
 
 use crate::error::{InvalidArgument, InvalidResponse};
 use crate::expiry::{self, Expiry};
-use crate::item::{IntoData, Value};
+use crate::item::Value;
+use crate::json::TryIntoData;
 use crate::range::KeyRange;
 use crate::seconds::Seconds;
 use crate::token::{CausalityToken, ETag};
 use bytes::Bytes;
+use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value as Json, json};
 use std::time::{Duration, SystemTime};
@@ -18,7 +20,12 @@ use std::time::{Duration, SystemTime};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 #[must_use]
-pub struct Op(Map<String, Json>);
+pub struct Op {
+    fields: Map<String, Json>,
+    /// Why its value could not be serialised. The transaction fails with this before it is sent.
+    #[serde(skip)]
+    flaw: Option<String>,
+}
 
 impl Op {
     /// Reads the item.
@@ -32,8 +39,8 @@ impl Op {
     }
 
     /// Writes a value in place of all that the item has.
-    pub fn set(sk: impl Into<String>, value: impl IntoData) -> Self {
-        Self::on(sk).with("set", Value::from(value))
+    pub fn set(sk: impl Into<String>, value: impl TryIntoData) -> Self {
+        Self::on(sk).with_value("set", value)
     }
 
     /// Deletes all values of the item.
@@ -52,8 +59,8 @@ impl Op {
     }
 
     /// Adds a job to the partition's [queue](crate::Queue). The result has the job's key.
-    pub fn enqueue(name: impl Into<String>, value: impl IntoData) -> Self {
-        Self::on(name).with("enqueue", Value::from(value))
+    pub fn enqueue(name: impl Into<String>, value: impl TryIntoData) -> Self {
+        Self::on(name).with_value("enqueue", value)
     }
 
     /// Makes the job with this [key](crate::Job::key) due again, and fails if it is gone. The
@@ -104,11 +111,11 @@ impl Op {
 
     /// When the value expires. An addition applies it only if it creates the item.
     pub fn expiry(mut self, expiry: Expiry) -> Self {
-        self.0
+        self.fields
             .retain(|field, _| field != "ttl" && field != "expires");
         match expiry.parameter() {
             Some((field, seconds)) => self.with(field, seconds),
-            None if self.0.contains_key("touch") => self.with("expires", "never"),
+            None if self.fields.contains_key("touch") => self.with("expires", "never"),
             None => self,
         }
     }
@@ -118,21 +125,45 @@ impl Op {
     }
 
     pub(crate) fn sort_key(&self) -> &str {
-        self.0.get("sk").and_then(Json::as_str).unwrap_or_default()
+        self.fields
+            .get("sk")
+            .and_then(Json::as_str)
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn check_value(&self) -> Result<(), InvalidArgument> {
+        match &self.flaw {
+            Some(flaw) => Err(InvalidArgument::Value(serde_json::Error::custom(flaw))),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn is_read(&self) -> bool {
-        self.0
+        self.fields
             .keys()
             .all(|field| matches!(field.as_str(), "sk" | "if" | "get"))
     }
 
     fn on(sk: impl Into<String>) -> Self {
-        Self(Map::new()).with("sk", sk.into())
+        let empty = Self {
+            fields: Map::new(),
+            flaw: None,
+        };
+        empty.with("sk", sk.into())
+    }
+
+    fn with_value(self, field: &str, value: impl TryIntoData) -> Self {
+        match value.try_into_data() {
+            Ok(data) => self.with(field, Value::Data(data)),
+            Err(error) => Self {
+                flaw: Some(error.to_string()),
+                ..self
+            },
+        }
     }
 
     fn with(mut self, field: &str, value: impl Serialize) -> Self {
-        self.0.insert(field.to_owned(), json!(value));
+        self.fields.insert(field.to_owned(), json!(value));
         self
     }
 }

@@ -3,10 +3,11 @@
 use crate::batch::{BatchDelete, BatchInsert};
 use crate::bucket::Bucket;
 use crate::call::Call;
-use crate::error::{Error, InvalidResponse};
+use crate::error::{Error, InvalidArgument, InvalidResponse};
 use crate::events::Events;
 use crate::future::CallFuture;
-use crate::item::{IntoData, Item};
+use crate::item::Item;
+use crate::json::TryIntoData;
 use crate::op::{Taken, WireTake};
 use crate::pages::Items;
 use crate::range::{KeyRange, check_bounds};
@@ -30,15 +31,15 @@ use tokio::time::Instant;
 /// ```no_run
 /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
 /// use std::time::Duration;
-/// use k2v_client::{Error, to_json};
+/// use k2v_client::{AsJson, Error};
 /// let users = bucket.partition("users");
-/// match users.create("ann", to_json(&["admins"])?).await {
+/// match users.create("ann", AsJson(["admins"])).await {
 ///     Ok(_) => println!("welcome"),
 ///     Err(Error::PreconditionFailed(_)) => println!("the name is taken"),
 ///     Err(error) => return Err(error),
 /// }
 /// let groups: Option<Vec<String>> = users.get("ann").await?.json()?;
-/// users.set("guest", to_json(&groups)?).expires_in(Duration::from_secs(3600)).await?;
+/// users.set("guest", AsJson(&groups)).expires_in(Duration::from_secs(3600)).await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -82,8 +83,11 @@ impl Partition {
 
     /// K2V's plain write. It replaces the values that its [token](Insert::token) covers, and all
     /// others become its siblings. [`set`](Self::set) leaves none.
-    pub fn insert(&self, sk: impl Into<String>, value: impl IntoData) -> Insert {
-        Insert::new(&self.bucket, BatchInsert::new(self.key(), sk, value))
+    pub fn insert(&self, sk: impl Into<String>, value: impl TryIntoData) -> Insert {
+        let op = value
+            .try_into_data()
+            .map(|data| BatchInsert::new(self.key(), sk, data));
+        Insert::new(&self.bucket, op.map_err(InvalidArgument::Value))
     }
 
     /// Deletes the items whose sort keys begin with `prefix`, and returns their number. For other

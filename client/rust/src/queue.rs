@@ -3,7 +3,8 @@
 use crate::call::{Call, Line};
 use crate::error::{Error, InvalidArgument, InvalidResponse};
 use crate::future::CallFuture;
-use crate::item::{IntoData, Value};
+use crate::item::Value;
+use crate::json::TryIntoData;
 use crate::limits;
 use crate::nonce::nonce;
 use crate::op::{Op, WirePage, WireTake};
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use futures_util::{FutureExt, TryFutureExt, stream};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,12 +85,12 @@ impl Queue {
     }
 
     /// Adds a job, and returns its random name.
-    pub fn put(&self, value: impl IntoData) -> CallFuture<String> {
+    pub fn put(&self, value: impl TryIntoData) -> CallFuture<String> {
         self.put_delayed(value, Duration::ZERO)
     }
 
     /// Adds a job that is due after `delay`, and returns its random name.
-    pub fn put_delayed(&self, value: impl IntoData, delay: Duration) -> CallFuture<String> {
+    pub fn put_delayed(&self, value: impl TryIntoData, delay: Duration) -> CallFuture<String> {
         let name = nonce();
         let enqueuing = self
             .partition
@@ -393,6 +395,14 @@ pub struct Job {
 }
 
 impl Job {
+    /// The value, parsed as JSON: see [`AsJson`](crate::AsJson).
+    ///
+    /// # Errors
+    /// [`Error::Json`] if it is not a `T`.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        serde_json::from_slice(&self.value).map_err(Error::Json)
+    }
+
     /// The present sort key. With `Op::delete(key).if_exists()`, a transaction on the queue's
     /// partition acknowledges the job and stores its result, exactly once. A renewal changes the
     /// key: [`extend`](Self::extend) a kept job first.

@@ -2,8 +2,8 @@
 
 use crate::bucket::Bucket;
 use crate::error::Error;
+use crate::json::to_json;
 use crate::partition::Partition;
-use crate::update::to_json;
 use async_trait::async_trait;
 use sha2::{Digest, Sha256};
 use tower_sessions_core::session::{Id, Record};

@@ -5,7 +5,8 @@ use crate::call::{Call, Line};
 use crate::error::{Error, InvalidResponse};
 use crate::expiry::{self, Expiry, expiry_methods};
 use crate::future::{CallFuture, Deferred};
-use crate::item::{IntoData, Item};
+use crate::item::Item;
+use crate::json::TryIntoData;
 use crate::op::{Condition, Op, OpResult, Taken, condition_methods};
 use crate::partition::Partition;
 use crate::retry::Safety;
@@ -45,12 +46,12 @@ impl Partition {
 
     /// Writes a value in place of all that the item has, and of its expiry. Concurrent calls leave
     /// no siblings.
-    pub fn set(&self, sk: impl Into<String>, value: impl IntoData) -> Write<Written> {
+    pub fn set(&self, sk: impl Into<String>, value: impl TryIntoData) -> Write<Written> {
         self.write(Op::set(sk, value), written)
     }
 
     /// Writes a value only if the item has no live one. Of concurrent creators, one succeeds.
-    pub fn create(&self, sk: impl Into<String>, value: impl IntoData) -> Write<Written> {
+    pub fn create(&self, sk: impl Into<String>, value: impl TryIntoData) -> Write<Written> {
         self.set(sk, value).if_absent()
     }
 
@@ -58,7 +59,7 @@ impl Partition {
     pub fn replace(
         &self,
         sk: impl Into<String>,
-        value: impl IntoData,
+        value: impl TryIntoData,
         etag: &ETag,
     ) -> Write<Written> {
         self.set(sk, value).if_match(etag)
@@ -103,7 +104,7 @@ impl Partition {
     /// error.
     pub fn set_many(
         &self,
-        items: impl IntoIterator<Item = (impl Into<String>, impl IntoData)>,
+        items: impl IntoIterator<Item = (impl Into<String>, impl TryIntoData)>,
         expiry: Expiry,
     ) -> CallFuture<Vec<Written>> {
         let ops: Vec<_> = items

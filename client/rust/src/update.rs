@@ -1,25 +1,36 @@
 //! Read-modify-write of an item: `update`, which is exact, and `resolve`, which merges siblings.
 
 use crate::batch::BatchInsert;
-use crate::error::Error;
+use crate::error::{Error, InvalidArgument};
 use crate::expiry::{Expiry, expiry_methods};
 use crate::future::Deferred;
 use crate::item::{Item, Value};
+use crate::json::to_json;
 use crate::limits;
 use crate::op::Op;
 use crate::partition::Partition;
 use crate::retry::jittered_pause;
 use bytes::Bytes;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::ser::Error as _;
-use serde::{Serialize, Serializer, ser};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// Computes the value to write, and the result of the update if that write succeeds.
-type Change<'a, T> = Box<dyn FnMut(&Item) -> Result<(Value, T), Error> + Send + 'a>;
+/// What the function of [`Partition::try_update`] or [`Partition::try_update_json`] decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Edit<T> {
+    /// Stores this value.
+    Set(T),
+    /// Deletes the item.
+    Delete,
+    /// Writes nothing, so the item also keeps its ETag and its expiry.
+    Keep,
+}
+
+/// Computes what to write, and the result of the update if that write succeeds.
+type Change<'a, T, E> = Box<dyn FnMut(&Item) -> Result<(Edit<Bytes>, T), E> + Send + 'a>;
 
 /// The expiry of a value that is computed from an item: the given one, or else the item's.
 fn new_expiry(given: Option<Expiry>, replaced: &Item) -> Expiry {
@@ -28,7 +39,7 @@ fn new_expiry(given: Option<Expiry>, replaced: &Item) -> Expiry {
         .unwrap_or(Expiry::Never)
 }
 
-/// An update of one item, made by [`Partition::update`] or [`Partition::update_json`]. Set its
+/// An update of one item, made by [`Partition::update`] or one of its variants. Set its
 /// options, then await it.
 ///
 /// The new value expires when the old one would have, unless an option says otherwise.
@@ -36,49 +47,49 @@ fn new_expiry(given: Option<Expiry>, replaced: &Item) -> Expiry {
 /// It is `'static` unless its function borrows something.
 #[derive(Debug)]
 #[must_use = "an update does nothing until it is awaited"]
-pub struct Update<'a, T>(Deferred<'a, UpdateOptions<'a, T>, Result<T, Error>>);
+pub struct Update<'a, T, E = Error>(Deferred<'a, UpdateOptions<'a, T, E>, Result<T, E>>);
 
-struct UpdateOptions<'a, T> {
+struct UpdateOptions<'a, T, E> {
     partition: Partition,
     sk: String,
-    change: Change<'a, T>,
+    change: Change<'a, T, E>,
     expiry: Option<Expiry>,
 }
 
-impl<T> Update<'_, T> {
+impl<T, E> Update<'_, T, E> {
     expiry_methods!(0.options().expiry);
 }
 
-impl<'a, T: Send + 'a> Future for Update<'a, T> {
-    type Output = Result<T, Error>;
+impl<'a, T: Send + 'a, E: From<Error> + Send + 'a> Future for Update<'a, T, E> {
+    type Output = Result<T, E>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         self.0.poll(context, UpdateOptions::run)
     }
 }
 
-impl<T> UpdateOptions<'_, T> {
-    async fn run(mut self) -> Result<T, Error> {
+impl<T, E: From<Error>> UpdateOptions<'_, T, E> {
+    async fn run(mut self) -> Result<T, E> {
         for round in 0..limits::UPDATE_ROUNDS_MAX {
             pause_before(round).await;
             let item = self.partition.get(&self.sk).await?;
             let etag = item.etag()?;
-            let (value, result) = (self.change)(&item)?;
-            let op = match value {
-                Value::Data(data) => Op::set(&self.sk, data).expiry(new_expiry(self.expiry, &item)),
-                Value::Tombstone => Op::delete(&self.sk),
+            let (edit, result) = (self.change)(&item)?;
+            let op = match edit {
+                Edit::Set(data) => Op::set(&self.sk, data).expiry(new_expiry(self.expiry, &item)),
+                Edit::Delete => Op::delete(&self.sk),
+                Edit::Keep => return Ok(result),
             };
             match self.partition.transact(&[op.if_match(etag)]).await {
                 Ok(_) => return Ok(result),
                 // Only this error proves that another writer was faster. After an unknown outcome,
                 // another round could apply the change to its own result.
                 Err(Error::PreconditionFailed(_)) => {}
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             }
         }
-        Err(Error::StillConflicting {
-            rounds: limits::UPDATE_ROUNDS_MAX,
-        })
+        let rounds = limits::UPDATE_ROUNDS_MAX;
+        Err(Error::StillConflicting { rounds }.into())
     }
 }
 
@@ -141,7 +152,8 @@ impl Partition {
     /// Changes an item exactly once: reads it, calls `change` with its [value](Item::value), and
     /// writes the result if the item is still unchanged. Otherwise it starts again after a random
     /// pause. So `change` may be called several times, but only its last result is stored and
-    /// returned. Only a [`Value::Tombstone`] deletes.
+    /// returned. Only a [`Value::Tombstone`] deletes. For a function that may decline or fail, see
+    /// [`try_update`](Self::try_update).
     ///
     /// # Errors
     /// After [`Error::OutcomeUnknown`], the change was applied once or not at all. After any other
@@ -162,7 +174,7 @@ impl Partition {
     ) -> Update<'a, Value> {
         let change = Box::new(move |item: &Item| {
             let value: Value = change(item.value()?).into();
-            Ok((value.clone(), value))
+            Ok((value.data().cloned().map_or(Edit::Delete, Edit::Set), value))
         });
         self.update_with(sk.into(), change)
     }
@@ -171,6 +183,8 @@ impl Partition {
     ///
     /// # Errors
     /// As [`update`](Self::update), and [`Error::Json`] if the stored value is not a `T`.
+    /// [`Error::InvalidArgument`] if the result is `null` in JSON, as `None` is: to delete or to
+    /// decline, use [`try_update_json`](Self::try_update_json).
     ///
     /// ```no_run
     /// # async fn example(scores: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -185,7 +199,64 @@ impl Partition {
     ) -> Update<'a, T> {
         let change = Box::new(move |item: &Item| {
             let changed = change(item.json()?);
-            Ok((Value::Data(to_json(&changed)?), changed))
+            let data = to_json(&changed)?;
+            if data == "null" {
+                return Err(InvalidArgument::NullUpdate.into());
+            }
+            Ok((Edit::Set(data), changed))
+        });
+        self.update_with(sk.into(), change)
+    }
+
+    /// Like [`update`](Self::update), with a function that may also decline or fail. Returns the
+    /// function's last [`Edit`], which is the one that has taken effect.
+    ///
+    /// # Errors
+    /// The function's error, after which nothing was written, or that of [`update`](Self::update).
+    pub fn try_update<'a, E: From<Error>>(
+        &self,
+        sk: impl Into<String>,
+        mut change: impl FnMut(Option<&Bytes>) -> Result<Edit<Bytes>, E> + Send + 'a,
+    ) -> Update<'a, Edit<Bytes>, E> {
+        let change = Box::new(move |item: &Item| {
+            let edit = change(item.value()?)?;
+            Ok((edit.clone(), edit))
+        });
+        self.update_with(sk.into(), change)
+    }
+
+    /// Like [`try_update`](Self::try_update), for a value in JSON.
+    ///
+    /// # Errors
+    /// As [`try_update`](Self::try_update), and [`Error::Json`] if the stored value is not a `T`.
+    ///
+    /// ```no_run
+    /// # async fn example(stock: k2v_client::Partition) -> Result<(), k2v_client::Source> {
+    /// use k2v_client::Edit;
+    /// type AnyError = Box<dyn std::error::Error + Send + Sync>;
+    /// let sell_three = |count: Option<u32>| match count {
+    ///     None => Ok(Edit::Keep),
+    ///     Some(0..3) => Err(AnyError::from("too few are left")),
+    ///     Some(3) => Ok(Edit::Delete),
+    ///     Some(count) => Ok(Edit::Set(count - 3)),
+    /// };
+    /// let was_listed = stock.try_update_json("pears", sell_three).await? != Edit::Keep;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn try_update_json<'a, T: Serialize + DeserializeOwned, E: From<Error>>(
+        &self,
+        sk: impl Into<String>,
+        mut change: impl FnMut(Option<T>) -> Result<Edit<T>, E> + Send + 'a,
+    ) -> Update<'a, Edit<T>, E> {
+        let change = Box::new(move |item: &Item| {
+            let edit = change(item.json()?)?;
+            let encoded = match &edit {
+                Edit::Set(value) => Edit::Set(to_json(value)?),
+                Edit::Delete => Edit::Delete,
+                Edit::Keep => Edit::Keep,
+            };
+            Ok((encoded, edit))
         });
         self.update_with(sk.into(), change)
     }
@@ -218,7 +289,7 @@ impl Partition {
         }))
     }
 
-    fn update_with<'a, T>(&self, sk: String, change: Change<'a, T>) -> Update<'a, T> {
+    fn update_with<'a, T, E>(&self, sk: String, change: Change<'a, T, E>) -> Update<'a, T, E> {
         Update(Deferred::new(UpdateOptions {
             partition: self.clone(),
             sk,
@@ -373,111 +444,6 @@ impl<T> fmt::Debug for Union<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Union").finish_non_exhaustive()
     }
-}
-
-/// A value in JSON, for any write. [`Item::json`](crate::Item::json) reads it.
-///
-/// # Errors
-/// [`Error::Json`] if `value` has no JSON form: it holds a NaN, an infinity, or a map whose keys
-/// are not strings.
-pub fn to_json(value: &(impl Serialize + ?Sized)) -> Result<Bytes, Error> {
-    value
-        .serialize(FiniteCheck)
-        .and_then(|()| serde_json::to_vec(value))
-        .map(Bytes::from)
-        .map_err(Error::Json)
-}
-
-/// Visits a value, and fails at a number that is not finite. `serde_json` writes those as `null`,
-/// and has no option against that.
-#[derive(Clone, Copy)]
-struct FiniteCheck;
-
-type Checked<T = ()> = Result<T, serde_json::Error>;
-
-/// Methods that ignore their arguments.
-macro_rules! accept {
-    ($result:ty = $value:expr; $($method:ident($($argument:ty),*))*) => {$(
-        fn $method(self, $(_: $argument),*) -> Checked<$result> {
-            Ok($value)
-        }
-    )*};
-}
-
-/// Methods that check their last argument.
-macro_rules! descend {
-    ($receiver:ty; $($method:ident($($argument:ty),*))*) => {$(
-        fn $method<T: Serialize + ?Sized>(self: $receiver, $(_: $argument,)* value: &T) -> Checked {
-            value.serialize(FiniteCheck)
-        }
-    )*};
-}
-
-impl Serializer for FiniteCheck {
-    type Ok = ();
-    type Error = serde_json::Error;
-    type SerializeSeq = Self;
-    type SerializeTuple = Self;
-    type SerializeTupleStruct = Self;
-    type SerializeTupleVariant = Self;
-    type SerializeMap = Self;
-    type SerializeStruct = Self;
-    type SerializeStructVariant = Self;
-
-    fn serialize_f32(self, number: f32) -> Checked {
-        self.serialize_f64(number.into())
-    }
-
-    fn serialize_f64(self, number: f64) -> Checked {
-        if number.is_finite() {
-            return Ok(());
-        }
-        Err(serde_json::Error::custom(format_args!(
-            "JSON has no number {number}: store it as text or as null"
-        )))
-    }
-
-    accept! { () = ();
-        serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) serialize_i128(i128)
-        serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64) serialize_u128(u128)
-        serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
-        serialize_none() serialize_unit() serialize_unit_struct(&'static str)
-        serialize_unit_variant(&'static str, u32, &'static str)
-    }
-
-    accept! { Self = FiniteCheck;
-        serialize_seq(Option<usize>) serialize_map(Option<usize>) serialize_tuple(usize)
-        serialize_struct(&'static str, usize) serialize_tuple_struct(&'static str, usize)
-        serialize_tuple_variant(&'static str, u32, &'static str, usize)
-        serialize_struct_variant(&'static str, u32, &'static str, usize)
-    }
-
-    descend! { Self;
-        serialize_some() serialize_newtype_struct(&'static str)
-        serialize_newtype_variant(&'static str, u32, &'static str)
-    }
-}
-
-macro_rules! compounds {
-    ($($compound:ident { $($methods:tt)* })*) => {$(
-        impl ser::$compound for FiniteCheck {
-            type Ok = ();
-            type Error = serde_json::Error;
-
-            descend! { &mut Self; $($methods)* }
-            accept! { () = (); end() }
-        }
-    )*};
-}
-
-compounds! {
-    SerializeSeq { serialize_element() }
-    SerializeTuple { serialize_element() }
-    SerializeTupleStruct { serialize_field() }
-    SerializeTupleVariant { serialize_field() }
-    SerializeMap { serialize_key() serialize_value() }
-    SerializeStruct { serialize_field(&'static str) }
-    SerializeStructVariant { serialize_field(&'static str) }
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use crate::batch::{BatchInsert, check_count};
 use crate::bucket::Bucket;
 use crate::call::Call;
 use crate::client::CallResponse;
-use crate::error::{Error, InvalidResponse};
-use crate::expiry::expiry_methods;
+use crate::error::{Error, InvalidArgument, InvalidResponse};
+use crate::expiry::{Expiry, expiry_methods};
 use crate::future::{CallFuture, Deferred};
 use crate::token::{CausalityToken, ETag};
 
@@ -42,22 +42,28 @@ pub struct Insert(Deferred<'static, InsertOptions, Result<Written, Error>>);
 
 struct InsertOptions {
     bucket: Bucket,
-    op: BatchInsert,
+    op: Result<BatchInsert, InvalidArgument>,
+    token: Option<CausalityToken>,
+    expiry: Option<Expiry>,
 }
 
 impl Insert {
-    pub(crate) fn new(bucket: &Bucket, op: BatchInsert) -> Self {
-        let bucket = bucket.clone();
-        Self(Deferred::new(InsertOptions { bucket, op }))
+    pub(crate) fn new(bucket: &Bucket, op: Result<BatchInsert, InvalidArgument>) -> Self {
+        Self(Deferred::new(InsertOptions {
+            bucket: bucket.clone(),
+            op,
+            token: None,
+            expiry: None,
+        }))
     }
 
     /// Replaces what `token` covers.
     pub fn token(mut self, token: &CausalityToken) -> Self {
-        self.0.options().op.token = Some(token.clone());
+        self.0.options().token = Some(token.clone());
         self
     }
 
-    expiry_methods!(0.options().op.expiry);
+    expiry_methods!(0.options().expiry);
 }
 
 impl Future for Insert {
@@ -70,7 +76,12 @@ impl Future for Insert {
 
 impl InsertOptions {
     async fn send(self) -> Result<Written, Error> {
-        let Self { bucket, op } = self;
+        let bucket = self.bucket;
+        let op = BatchInsert {
+            token: self.token,
+            expiry: self.expiry,
+            ..self.op?
+        };
         let call = Call::write(&bucket.name, &op)?;
         bucket.require_extensions(&[op]).await?;
         bucket.client.write(&call, CallResponse::written).await

@@ -627,6 +627,7 @@ fn class_of(error: &Error) -> &'static str {
         (Error::LockLost(_), _) => "lock_lost",
         (Error::LeaseLost { .. }, _) => "lease_lost",
         (_, ErrorClass::InvalidRequest) => "invalid",
+        (_, ErrorClass::InvalidData) => "invalid_data",
         (_, ErrorClass::Denied) => "denied",
         (_, ErrorClass::PreconditionFailed) => "precondition",
         (_, ErrorClass::Unavailable) => "unavailable",

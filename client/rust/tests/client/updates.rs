@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use k2v_client::{BatchInsert, Error, InvalidResponse, Item, Union, Value, to_json};
+use k2v_client::{
+    AsJson, BatchInsert, Error, Expiry, InvalidArgument, InvalidResponse, Item, Op, Queue, Union,
+    Value, to_json,
+};
 
 use crate::server::{Fault, Server};
 
@@ -132,7 +135,10 @@ fn a_number_that_json_lacks_is_refused_at_any_depth() {
         .flat_map(readings)
     {
         assert!(
-            matches!(to_json(&reading), Err(Error::Json(_))),
+            matches!(
+                to_json(&reading),
+                Err(Error::InvalidArgument(InvalidArgument::Value(_)))
+            ),
             "{:?}",
             serde_json::to_string(&reading)
         );
@@ -142,6 +148,37 @@ fn a_number_that_json_lacks_is_refused_at_any_depth() {
         to_json(&finite).unwrap(),
         serde_json::to_vec(&finite).unwrap()
     );
+}
+
+#[tokio::test]
+async fn no_write_is_sent_whose_value_has_no_json_form() {
+    let server = Server::start().await;
+    let bucket = server.bucket();
+    let items = bucket.partition("p");
+    let nan = AsJson(f64::NAN);
+    for result in [
+        items.set("s", nan).await.map(drop),
+        items.insert("s", nan).await.map(drop),
+        items
+            .set_many([("a", AsJson(1.0)), ("b", nan)], Expiry::Never)
+            .await
+            .map(drop),
+        items
+            .transact(&[Op::get("a"), Op::set("b", nan).if_absent()])
+            .await
+            .map(drop),
+        Queue::new(&items).put(nan).await.map(drop),
+        bucket.insert_item("p", "s", nan, None).await,
+    ] {
+        assert!(
+            matches!(
+                result,
+                Err(Error::InvalidArgument(InvalidArgument::Value(_)))
+            ),
+            "{result:?}"
+        );
+    }
+    assert!(server.arrived().is_empty());
 }
 
 #[tokio::test]
