@@ -10,12 +10,14 @@ use crate::poll::{PollRange, WireQuery};
 use crate::range::KeyRange;
 use crate::retry::Safety;
 use crate::seconds::Seconds;
+use crate::sign::Signer;
 use crate::token::{CausalityToken, SeenMarker};
 use crate::{limits, percent};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method};
 use serde::Serialize;
 use serde_json::json;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) const CAUSALITY_TOKEN: HeaderName = HeaderName::from_static("x-garage-causality-token");
@@ -59,6 +61,11 @@ pub struct Call {
     pub(crate) is_probe: bool,
     /// The id of the request that this call repeats, of which a copy may have been applied.
     pub(crate) repeated_id: Option<String>,
+    /// What signs the present attempt. Without one, the client's current credentials do.
+    pub(crate) signer: Option<Arc<Signer>>,
+    /// The access key of a copy that may have been applied. A request id belongs to one key, so the
+    /// cluster would apply the write again under another.
+    pub(crate) bound_key_id: Option<String>,
 }
 
 /// The calls that share one [`limits::CALLS_MAX`].
@@ -280,6 +287,7 @@ impl Call {
         call.accept = Some(ANY_VALUES);
         call.query = query([("sort_key", PROBE_KEY)]);
         call.is_probe = true;
+        call.signer.clone_from(&self.signer);
         call
     }
 
@@ -322,9 +330,10 @@ impl Call {
     }
 
     /// Carries other calls. Each of them can be repeated as safely as a read.
-    pub(crate) fn pipeline(bucket_path: &str, body: Bytes) -> Self {
+    pub(crate) fn pipeline(bucket_path: &str, signer: Arc<Signer>, body: Bytes) -> Self {
         Self {
             content_type: Some(JSON),
+            signer: Some(signer),
             body,
             ..Self::post(bucket_path.to_owned(), "pipeline", Safety::Read)
         }
@@ -406,6 +415,8 @@ impl Call {
             is_item_or_transaction: false,
             is_probe: false,
             repeated_id: None,
+            signer: None,
+            bound_key_id: None,
         }
     }
 

@@ -11,11 +11,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::bucket::Bucket;
 use crate::call::Call;
 use crate::client::CallResponse;
+use crate::credentials::{Credentials, expiry_of};
 use crate::error::{Error, InvalidArgument};
 use crate::expiry::unix_seconds;
 use crate::expiry::whole_seconds;
@@ -94,8 +95,9 @@ impl Delegation {
 }
 
 /// Credentials for another program: see
-/// [`ClientBuilder::session_token`](crate::ClientBuilder::session_token).
-#[derive(Clone, PartialEq, Eq, Serialize)]
+/// [`ClientBuilder::session_token`](crate::ClientBuilder::session_token), or
+/// [`ClientBuilder::with_credentials`](crate::ClientBuilder::with_credentials) to have them renewed.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TemporaryCredentials {
     /// The id of the key that they are derived from (`AWS_ACCESS_KEY_ID`).
@@ -104,6 +106,24 @@ pub struct TemporaryCredentials {
     pub secret_access_key: String,
     /// Their policy (`AWS_SESSION_TOKEN`).
     pub session_token: String,
+}
+
+impl TemporaryCredentials {
+    /// When they end, as their session token says. `None` if that is malformed.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<SystemTime> {
+        expiry_of(&self.session_token)
+    }
+}
+
+impl From<TemporaryCredentials> for Credentials {
+    fn from(temporary: TemporaryCredentials) -> Self {
+        Self {
+            access_key_id: temporary.access_key_id,
+            secret_access_key: temporary.secret_access_key,
+            session_token: Some(temporary.session_token),
+        }
+    }
 }
 
 /// Omits the secret.
@@ -188,7 +208,7 @@ impl Bucket {
 
         let session_token =
             URL_SAFE_NO_PAD.encode(serde_json::to_vec(&policy).map_err(InvalidArgument::Json)?);
-        let signer = self.client.signer();
+        let signer = self.client.signer()?;
         let secret_access_key =
             signer.derive_secret(&format!("troupe-delegation-v1\n{session_token}"))?;
         Ok(TemporaryCredentials {

@@ -26,7 +26,8 @@ pub enum Error {
     NoSuchBucket(Box<RemoteError>),
     /// The access key is unknown, the secret is wrong, the key lacks the permission, or temporary
     /// credentials have expired or were revoked (the codes `ExpiredToken` and `RevokedToken`: get
-    /// new ones). A client keeps its credentials, so build another after their key was replaced.
+    /// new ones). A client with [a function for credentials](crate::ClientBuilder::with_credentials)
+    /// has already asked that.
     #[error("access denied ({0})")]
     AccessDenied(Box<RemoteError>),
     /// The client's clock and the server's are too far apart. If the server names its time, as
@@ -77,6 +78,14 @@ pub enum Error {
     #[error("the server failed ({0})")]
     Server(Box<RemoteError>),
 
+    /// The [function for credentials](crate::ClientBuilder::with_credentials) has failed, or has not
+    /// answered in time. Nothing was sent.
+    #[error("the function for credentials has failed")]
+    NoCredentials(#[source] Source),
+    /// That function has [denied](crate::CredentialsError::denied) them, or has returned another key
+    /// than the one under which a write must be repeated.
+    #[error("the function for credentials has none for this call")]
+    CredentialsDenied(#[source] Source),
     /// The call timed out.
     #[error("no answer within {after:?}")]
     Timeout {
@@ -260,6 +269,7 @@ impl Error {
             Self::OutcomeUnknown(cause) => cause.remote(),
             Self::Timeout { .. }
             | Self::Busy
+            | Self::NoCredentials(_)
             | Self::Connect { .. }
             | Self::Tls { .. }
             | Self::Disconnected(..)
@@ -272,6 +282,7 @@ impl Error {
             | Self::LeaseLost { .. }
             | Self::Siblings { .. }
             | Self::Json(_)
+            | Self::CredentialsDenied(_)
             | Self::Unsupported => None,
         }
     }
@@ -316,6 +327,7 @@ impl Error {
             Self::AccessDenied(_)
             | Self::ClockSkew(_)
             | Self::WrongRegion(_)
+            | Self::CredentialsDenied(_)
             | Self::QuotaExceeded(_) => ErrorClass::Denied,
             Self::PreconditionFailed(_)
             | Self::StillConflicting { .. }
@@ -328,6 +340,7 @@ impl Error {
             | Self::Server(_)
             | Self::Timeout { .. }
             | Self::Busy
+            | Self::NoCredentials(_)
             | Self::Connect { .. }
             | Self::Tls { .. }
             | Self::Disconnected(..)
@@ -359,7 +372,7 @@ impl Error {
     /// Classifies the error of an attempt for the retry policy.
     pub(crate) fn failure(&self) -> Failure {
         match self {
-            Self::Connect { .. } => Failure::NotSent,
+            Self::Connect { .. } | Self::NoCredentials(_) => Failure::NotSent,
             Self::Unavailable(remote) if remote.is_unapplied => Failure::NotSent,
             Self::Tls { .. } => Failure::Untrusted,
             Self::Unavailable(_) | Self::Disconnected(..) => Failure::OutcomeUnknown,
@@ -385,6 +398,7 @@ impl Error {
         matches!(
             self,
             Self::Connect { .. }
+                | Self::NoCredentials(_)
                 | Self::Unavailable(_)
                 | Self::SlowDown(_)
                 | Self::Disconnected(..)
@@ -729,6 +743,9 @@ pub enum InvalidArgument {
         "temporary credentials cannot be delegated further: use the access key that they come from"
     )]
     AlreadyDelegated,
+    /// A method that makes no request needs credentials, and their function must be asked first.
+    #[error("the client has no current credentials: await `load_credentials` first")]
+    CredentialsNotLoaded,
     /// No root certificate could be loaded from the system.
     #[error("the system has no usable root certificate: pass one with `root_certificates_pem`")]
     NoSystemRoots(#[source] Option<rustls_native_certs::Error>),

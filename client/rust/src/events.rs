@@ -242,7 +242,7 @@ impl EventConnection {
         let pool = bucket.client.http_client().for_waiting_call();
         match bucket
             .client
-            .open_events(&pool, &Call::watch(&bucket.name, request)?)
+            .open_events(&pool, Call::watch(&bucket.name, request)?)
             .await
         {
             Ok(response) => Ok(Self {

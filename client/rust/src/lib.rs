@@ -144,6 +144,7 @@ mod bucket;
 mod call;
 mod client;
 pub mod compat;
+mod credentials;
 mod delegation;
 mod deletion;
 mod endpoint_pool;
@@ -185,6 +186,7 @@ pub use batch::{BatchDelete, BatchInsert, BatchRead, PartitionCounts};
 pub use bucket::Bucket;
 pub use call::Call;
 pub use client::{ClientBuilder, K2vClient};
+pub use credentials::{Credentials, CredentialsError};
 pub use delegation::{Delegation, Scope, TemporaryCredentials};
 pub use error::{
     Error, ErrorClass, FailedCondition, FailureReason, InvalidArgument, InvalidResponse,

@@ -85,6 +85,18 @@ pub const WAIT_GRACE: Duration = Duration::from_secs(10);
 /// last take has leased: enough to leave a frozen node, and less than Docker's 10 s until SIGKILL.
 pub const STOP_GRACE: Duration = Duration::from_secs(5);
 
+/// A function is asked for new credentials this long before the old ones expire: enough for a
+/// request to reach a node. If that is too late, the node refuses it, and it is signed again.
+pub const CREDENTIALS_MARGIN: Duration = Duration::from_secs(2);
+
+/// `AccessDenied` has the function for credentials asked again at most once in this time. The cause
+/// may be a key that was replaced, but a caller who is rightly denied must not flood the backend.
+pub const DENIED_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A poll or a take has waited if the refusal of its credentials takes this long. Otherwise they had
+/// ended before.
+pub const WAITED_MIN: Duration = Duration::from_secs(2);
+
 /// The default lease of a lock or a job.
 pub const LEASE: Duration = Duration::from_secs(30);
 

@@ -10,13 +10,14 @@ use crate::error::InvalidArgument;
 use crate::expiry::whole_seconds;
 use crate::limits;
 use crate::percent::{encode_path_again, encoded};
+use crate::setting::cleaned;
 use hmac::{Hmac, KeyInit, Mac};
 use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 use std::fmt;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -38,7 +39,7 @@ pub(crate) struct ToSign<'a> {
 pub(crate) struct Signer {
     region: String,
     /// The server's region, once that has refused `region`. `None` if the refusal is an error.
-    pub(crate) adopted_region: Option<OnceLock<String>>,
+    pub(crate) adopted_region: Option<Arc<OnceLock<String>>>,
     key_id: String,
     secret: String,
     pub(crate) session_token: Option<String>,
@@ -61,6 +62,15 @@ impl Signer {
             secret: secret.to_owned(),
             session_token: None,
             day_key: Mutex::new(None),
+        }
+    }
+
+    /// A signer with another key. It shares the adopted region.
+    pub(crate) fn with_key(&self, key_id: &str, secret: &str, session_token: Option<&str>) -> Self {
+        Self {
+            adopted_region: self.adopted_region.clone(),
+            session_token: session_token.map(|token| cleaned(token).to_owned()),
+            ..Self::new(&self.region, cleaned(key_id), cleaned(secret))
         }
     }
 
@@ -144,7 +154,7 @@ impl Signer {
     fn region(&self) -> &str {
         self.adopted_region
             .as_ref()
-            .and_then(OnceLock::get)
+            .and_then(|adopted| adopted.get())
             .unwrap_or(&self.region)
     }
 
@@ -346,7 +356,7 @@ mod tests {
                 signature(&fresh("garage"), seconds)
             );
         }
-        used.adopted_region = Some(OnceLock::from("moon".to_owned()));
+        used.adopted_region = Some(Arc::new(OnceLock::from("moon".to_owned())));
         assert_eq!(signature(&used, 0), signature(&fresh("moon"), 0));
     }
 

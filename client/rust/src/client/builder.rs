@@ -3,6 +3,7 @@
 use super::Clock;
 use super::pipeline::{Pipelines, Pipelining};
 use crate::client::{Inner, K2vClient};
+use crate::credentials::{CredentialSource, Credentials, CredentialsError, Provider};
 use crate::endpoint_pool::EndpointPool;
 use crate::error::{Error, InvalidArgument};
 use crate::http_client::{Connecting, HttpClient, Roots};
@@ -12,8 +13,8 @@ use crate::setting::cleaned;
 use crate::sign::Signer;
 use crate::trace::TraceSource;
 use http::HeaderValue;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The options of a [`K2vClient`]. [`K2vClient::builder`] creates a builder.
@@ -35,6 +36,8 @@ use std::time::Duration;
 pub struct ClientBuilder {
     endpoint: String,
     signer: Signer,
+    /// If there is one, `signer` has no key.
+    provider: Option<Provider>,
     user_agent: String,
     trace: Option<TraceSource>,
     request_timeout: Duration,
@@ -89,6 +92,7 @@ impl ClientBuilder {
             endpoint: endpoint.to_owned(),
             signer: Signer::new(cleaned(region), cleaned(key), cleaned(secret)),
             user_agent: concat!("k2v-client/", env!("CARGO_PKG_VERSION")).to_owned(),
+            provider: None,
             trace: None,
             request_timeout: limits::REQUEST_TIMEOUT,
             response_bytes_max: limits::RESPONSE_BYTES_MAX,
@@ -100,6 +104,45 @@ impl ClientBuilder {
                 http2_only: false,
             },
             http_client: None,
+        }
+    }
+
+    /// A builder for a client that gets its credentials from an async function, such as one that asks
+    /// the application's backend.
+    ///
+    /// The function is asked before the first request, [shortly before](limits::CREDENTIALS_MARGIN)
+    /// temporary credentials expire, and after a node has refused them as expired or revoked. It is
+    /// also asked after `AccessDenied`, because the key may have been replaced, but only [once in ten
+    /// seconds](limits::DENIED_RENEWAL_INTERVAL). The refused call is then repeated, and watches and
+    /// waits go on. Concurrent calls share one call of the function, which has the
+    /// [timeout](Self::request_timeout) of a request.
+    ///
+    /// A write that may have been applied is not repeated under another access key, and ends with
+    /// [`Error::OutcomeUnknown`].
+    ///
+    /// ```
+    /// # async fn ask_the_backend() -> std::io::Result<String> { Ok(String::new()) }
+    /// # fn main() -> Result<(), k2v_client::Error> {
+    /// use k2v_client::ClientBuilder;
+    /// let client = ClientBuilder::with_credentials("garage", "http://localhost:3904", || async {
+    ///     Ok(serde_json::from_str(&ask_the_backend().await?)?)
+    /// })
+    /// .build()?;
+    /// # drop(client);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn with_credentials<F>(
+        region: impl AsRef<str>,
+        endpoint: impl AsRef<str>,
+        function: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Credentials, CredentialsError>> + Send + 'static,
+    {
+        Self {
+            provider: Some(Provider(Box::new(move || Box::pin(function())))),
+            ..Self::new(region.as_ref(), endpoint.as_ref(), "", "")
         }
     }
 
@@ -148,7 +191,7 @@ impl ClientBuilder {
     /// on.
     #[must_use]
     pub fn adopt_region(mut self) -> Self {
-        self.signer.adopted_region = Some(OnceLock::new());
+        self.signer.adopted_region = Some(Arc::default());
         self
     }
 
@@ -271,7 +314,15 @@ impl ClientBuilder {
     /// loaded for an `https` endpoint.
     pub fn build(self) -> Result<K2vClient, Error> {
         let endpoints = EndpointPool::parse(&self.endpoint)?;
-        self.signer.check()?;
+        let credentials = match self.provider {
+            Some(provider) => {
+                CredentialSource::renewable(self.signer, provider, self.request_timeout)
+            }
+            None => {
+                self.signer.check()?;
+                CredentialSource::Fixed(Arc::new(self.signer))
+            }
+        };
         let user_agent =
             HeaderValue::from_str(&self.user_agent).map_err(InvalidArgument::UserAgent)?;
         let http = match self.http_client {
@@ -282,7 +333,7 @@ impl ClientBuilder {
         Ok(K2vClient {
             inner: Arc::new(Inner {
                 endpoints,
-                signer: self.signer,
+                credentials,
                 user_agent,
                 trace: self.trace,
                 http,

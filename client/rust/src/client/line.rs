@@ -5,15 +5,15 @@
 //! while it awaits another one.
 
 use std::pin::pin;
-use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::call::{Call, Line};
+use crate::client::K2vClient;
 use crate::client::deadline::Deadline;
-use crate::client::{CallResponse, K2vClient};
+use crate::client::renewal::{AttemptRules, Attempted};
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::Error;
 use crate::{limits, outage, trace};
@@ -34,43 +34,35 @@ impl Lines {
 }
 
 impl K2vClient {
-    /// Waits in line, chooses an endpoint, and makes an [attempt](Self::attempt) there, all
-    /// within the deadline. After the outer error, nothing was sent.
+    /// Waits in line and makes an [attempt](Self::attempt_signed), both within the deadline. After the
+    /// outer error, the attempt has had no effect.
     pub(super) async fn attempt_in_line(
         &self,
         call: &Call,
-        silence_max: Duration,
+        rules: AttemptRules,
         deadline: &mut Deadline,
-        may_fail_over: bool,
-        failures: u32,
-    ) -> Result<(ChosenEndpoint<'_>, Result<CallResponse, Error>), Error> {
+    ) -> Result<Attempted<'_>, Error> {
         // It counts from here, so that the first task of a burst already finds the others.
-        let candidate = self.inner.pipelines.candidate(call, failures);
+        let candidate = self.inner.pipelines.candidate(call, rules.failures);
         let may_share = candidate.is_some();
 
         let client = self.clone();
         let call = call.clone();
         let queued = *deadline;
         let attempt = Box::pin(async move {
-            let (_place, deadline) = client.take_place(&call, queued).await?;
-            outage::copy_leaves()?;
-
-            let chosen = client.endpoint_for(&call, deadline.time_left()).await?;
-            if !call.safety.is_idempotent() {
-                // A plain write must not meet a connection that was closed while the program was
-                // busy. This lets the runtime look at its connections first.
-                tokio::task::yield_now().await;
-            }
-
-            if !call.upload_time().is_zero() {
-                let progress = &client.inner.progress;
-                progress.record_upload(deadline.began, call.upload_time());
-            }
-            let after = silence_max.min(deadline.time_left());
-            let answer = client
-                .attempt(chosen, &call, after, may_fail_over, failures, may_share)
+            let (_place, admitted) = client.take_place(&call, queued).await?;
+            let attempted = client
+                .attempt_signed(call, rules, admitted, may_share)
                 .await;
-            Ok::<_, Error>((chosen.index, chosen.since, deadline, answer))
+            // The endpoint borrows from this task's client, so it leaves the task as an index.
+            let parts = attempted.map(
+                |Attempted {
+                     chosen,
+                     signer,
+                     answer,
+                 }| (chosen.index, chosen.since, signer, answer),
+            );
+            Ok::<_, Error>((admitted, parts))
         });
 
         // Dropping the set cancels the attempt.
@@ -83,15 +75,24 @@ impl K2vClient {
         let endpoints = &self.inner.endpoints;
         let Some(Ok(outcome)) = task.join_next().await else {
             let error = Error::Disconnected("the runtime has ended the call's task".into(), None);
-            return Ok((endpoints.choose(), Err(error)));
+            return Ok(Attempted {
+                chosen: endpoints.choose(),
+                signer: None,
+                answer: Err(error),
+            });
         };
-        let (index, since, admitted, answer) = outcome?;
+        let (admitted, parts) = outcome?;
         *deadline = admitted;
+        let (index, since, signer, answer) = parts?;
         let chosen = ChosenEndpoint {
             since,
             ..endpoints.at(index)
         };
-        Ok((chosen, answer))
+        Ok(Attempted {
+            chosen,
+            signer,
+            answer,
+        })
     }
 
     /// Waits for a place in the call's line. Returns it with the deadline that holds afterwards.

@@ -6,15 +6,18 @@ mod line;
 mod once;
 mod pipeline;
 mod probe;
+mod renewal;
 mod send;
 
 pub use builder::ClientBuilder;
 pub(crate) use send::CallResponse;
 
 use crate::call::{CAUSALITY_TOKEN, Call};
+use crate::credentials::CredentialSource;
 use crate::endpoint_pool::{Endpoint, EndpointPool};
-use crate::error::Error;
+use crate::error::{Error, InvalidArgument};
 use crate::expiry::unix_seconds;
+use crate::future::CallFuture;
 use crate::http_client::HttpClient;
 use crate::limits;
 use crate::retry::RetryPolicy;
@@ -39,7 +42,7 @@ pub struct K2vClient {
 #[derive(Debug)]
 struct Inner {
     endpoints: EndpointPool,
-    signer: Signer,
+    credentials: CredentialSource,
     user_agent: HeaderValue,
     trace: Option<TraceSource>,
     http: HttpClient,
@@ -74,6 +77,14 @@ impl K2vClient {
         self.inner.signing_clock.now()
     }
 
+    /// Asks the [function for credentials](ClientBuilder::with_credentials), unless the client has
+    /// current ones. Calls do this by themselves. Presigning, delegating and
+    /// [`signed_request`](Self::signed_request) are not async, so they need it first.
+    pub fn load_credentials(&self) -> CallFuture<()> {
+        let client = self.clone();
+        CallFuture::new(async move { client.await_signer(Duration::MAX).await.map(drop) })
+    }
+
     /// The time for request ids, which servers check more strictly than that of signatures.
     pub(crate) fn node_time(&self) -> SystemTime {
         self.inner.node_clock.now()
@@ -104,8 +115,15 @@ impl K2vClient {
         self.inner.response_bytes_max
     }
 
-    pub(crate) fn signer(&self) -> &Signer {
-        &self.inner.signer
+    pub(crate) fn signer(&self) -> Result<Arc<Signer>, InvalidArgument> {
+        self.inner
+            .credentials
+            .held()
+            .ok_or(InvalidArgument::CredentialsNotLoaded)
+    }
+
+    fn signer_of(&self, call: &Call) -> Result<Arc<Signer>, InvalidArgument> {
+        call.signer.clone().map_or_else(|| self.signer(), Ok)
     }
 
     pub(crate) fn has_seen_etag(&self) -> bool {
@@ -122,8 +140,7 @@ impl K2vClient {
             body: &[],
         };
         let query = self
-            .inner
-            .signer
+            .signer()?
             .presign(&to_sign, &endpoint.host, self.now(), valid_for)?;
         Ok(endpoint.uri(&call.path, &query)?.to_string())
     }
@@ -178,7 +195,7 @@ impl K2vClient {
             query: &call.query,
             body: &call.body,
         };
-        inner.signer.sign(&to_sign, &mut headers, now)?;
+        self.signer_of(call)?.sign(&to_sign, &mut headers, now)?;
 
         if endpoint.is_tls {
             // The server may choose HTTP/2, where nginx refuses `Host` beside `:authority`. For

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::call::Call;
 use crate::client::deadline::Deadline;
+use crate::client::renewal::AttemptRules;
 use crate::client::{CallResponse, K2vClient};
 use crate::error::{Error, InvalidResponse};
 use crate::nonce::nonce;
@@ -45,24 +46,32 @@ impl K2vClient {
             may_be_applied: is_repetition,
             ..Copies::default()
         };
+        let mut bound_key_id = None;
         outage::prolong(call.upload_time());
 
         loop {
-            let copy = call.with_id(&id);
-            outage::copy_waits(&id);
-            let may_fail_over = policy.attempts_max > 1;
-            let attempt =
-                self.attempt_in_line(&copy, per_copy, &mut deadline, may_fail_over, copies.count);
-            let (chosen, answer) = match attempt.await {
-                Ok((chosen, answer)) => (Some(chosen), answer.and_then(&parse)),
-                Err(unsent) => (None, Err(unsent)),
+            let mut copy = call.with_id(&id);
+            copy.bound_key_id.clone_from(&bound_key_id);
+            let rules = AttemptRules {
+                silence_max: per_copy,
+                may_fail_over: policy.attempts_max > 1,
+                failures: copies.count,
             };
+            outage::copy_waits(&id);
+            let (chosen, signer, answer) =
+                match self.attempt_in_line(&copy, rules, &mut deadline).await {
+                    Ok(sent) => (Some(sent.chosen), sent.signer, sent.answer.and_then(&parse)),
+                    Err(unsent) => (None, None, Err(unsent)),
+                };
 
             outage::copy_ended(answer.as_ref().err());
             let error = match answer {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
+            if let Some(signer) = signer.filter(|_| error.leaves_outcome_open()) {
+                bound_key_id = Some(signer.key_id().to_owned());
+            }
 
             // A 429 that is waited out does not count as a failed copy.
             let Err(error) = throttle.wait_out(error, deadline.elapsed()).await else {
@@ -175,7 +184,7 @@ impl Copies {
 
         // The copy may have reached a node, unless the connection failed or a proxy refused it.
         self.was_any_sent |= match error {
-            Error::Connect { .. } | Error::Tls { .. } => false,
+            Error::Connect { .. } | Error::Tls { .. } | Error::NoCredentials(_) => false,
             Error::Unavailable(remote) if remote.is_foreign() => {
                 !(300..500).contains(&remote.status.as_u16())
             }

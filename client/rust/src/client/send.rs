@@ -3,6 +3,7 @@
 use crate::call::{CAUSALITY_TOKEN, Call};
 use crate::client::K2vClient;
 use crate::client::deadline::Deadline;
+use crate::client::renewal::{AttemptRules, Attempted};
 use crate::endpoint_pool::{ChosenEndpoint, Endpoint};
 use crate::error::{Error, FailedCondition, InvalidResponse, RemoteError, TlsFailure};
 use crate::http_client::HttpClient;
@@ -80,12 +81,20 @@ impl K2vClient {
         let mut throttle = Throttle::of_call(policy);
 
         loop {
-            let may_fail_over = attempts.made + 1 < policy.attempts_max;
-            let attempt =
-                self.attempt_in_line(call, timeout, &mut deadline, may_fail_over, attempts.made);
-            let (error, failure) = match attempt.await {
-                Ok((_, Ok(answer))) => return Ok(answer),
-                Ok((chosen, Err(error))) => {
+            let rules = AttemptRules {
+                silence_max: timeout,
+                may_fail_over: attempts.made + 1 < policy.attempts_max,
+                failures: attempts.made,
+            };
+            let (error, failure) = match self.attempt_in_line(call, rules, &mut deadline).await {
+                Ok(Attempted {
+                    answer: Ok(answer), ..
+                }) => return Ok(answer),
+                Ok(Attempted {
+                    answer: Err(error),
+                    chosen,
+                    ..
+                }) => {
                     attempts.elsewhere = self.inner.endpoints.has_other(&chosen);
                     may_be_applied |= call.safety != Safety::Read && error.leaves_outcome_open();
                     let failure = error.failure();
@@ -113,8 +122,8 @@ impl K2vClient {
         }
     }
 
-    /// Makes one attempt to open a stream of events, at an endpoint that responds.
-    pub(crate) async fn open_events(
+    /// Opens a stream of events, at an endpoint that responds.
+    pub(super) async fn open_signed_events(
         &self,
         http: &HttpClient,
         call: &Call,
@@ -140,11 +149,14 @@ impl K2vClient {
         &self,
         chosen: ChosenEndpoint<'_>,
         call: &Call,
-        after: Duration,
-        may_fail_over: bool,
-        failures: u32,
+        rules: AttemptRules,
         may_share: bool,
     ) -> Result<CallResponse, Error> {
+        let AttemptRules {
+            silence_max: after,
+            may_fail_over,
+            failures,
+        } = rules;
         let endpoints = &self.inner.endpoints;
         let exchange = async {
             if may_share && let Some(answer) = self.exchange_in_pipeline(chosen, call, after).await
@@ -242,7 +254,7 @@ impl K2vClient {
                 Err(Error::WrongRegion(remote))
                     if !has_corrected_region && !remote.region.is_empty() =>
                 {
-                    let Some(adopted) = &self.inner.signer.adopted_region else {
+                    let Some(adopted) = &self.signer_of(call)?.adopted_region else {
                         return Err(Error::WrongRegion(remote));
                     };
                     adopted.get_or_init(|| remote.region);
@@ -339,6 +351,19 @@ pub(super) async fn within<T>(
 }
 
 impl CallResponse {
+    /// The answer of a node at which a poll or a take has waited in vain.
+    pub(super) fn of_empty_wait(call: &Call) -> Self {
+        let (status, body) = match call.safety {
+            Safety::Read => (StatusCode::NOT_MODIFIED, ""),
+            _ => (StatusCode::OK, r#"{"items":[]}"#),
+        };
+        Self {
+            status,
+            headers: HeaderMap::new(),
+            body: body.into(),
+        }
+    }
+
     /// Expects the empty response of a write.
     pub(crate) fn nothing(self) -> Result<(), Error> {
         match self.status {

@@ -6,6 +6,7 @@
 
 mod calls;
 mod compatible;
+mod credentials;
 mod failover;
 mod faults;
 mod guide;

@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, BufReader, BufWriter, Write as _};
 use std::pin::Pin;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,9 +16,9 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k2v_client::{
-    BatchDelete, BatchInsert, Bucket, CausalityToken, Condition, Error, ErrorClass, Event, Expiry,
-    HeldLock, HttpClient, Job, K2vClient, KeyRange, Lock, Op, Partition, Queue, RateLimit,
-    RetryPolicy, Value, Written,
+    BatchDelete, BatchInsert, Bucket, CausalityToken, ClientBuilder, Condition, Credentials, Error,
+    ErrorClass, Event, Expiry, HeldLock, HttpClient, Job, K2vClient, KeyRange, Lock, Op, Partition,
+    Queue, RateLimit, RetryPolicy, Value, Written,
 };
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -204,6 +205,10 @@ struct Options {
     lease: f64,
     max_attempts: Option<u32>,
     pipelining: Option<bool>,
+    #[serde(default)]
+    renewable: bool,
+    #[serde(default)]
+    replaces_key: bool,
 }
 
 #[derive(Deserialize)]
@@ -279,13 +284,29 @@ macro_rules! expiring {
     };
 }
 
+fn builder(endpoints: &str, options: &Options) -> ClientBuilder {
+    if !options.renewable {
+        return K2vClient::builder("garage", endpoints, "id", "secret");
+    }
+    let replaces_key = options.replaces_key;
+    let serials = AtomicU32::new(1);
+    ClientBuilder::with_credentials("garage", endpoints, move || {
+        let serial = serials.fetch_add(1, Ordering::Relaxed);
+        ready(Ok(Credentials {
+            access_key_id: format!("id{}", if replaces_key { serial } else { 0 }),
+            secret_access_key: "secret".into(),
+            session_token: Some(format!("s{serial}")),
+        }))
+    })
+}
+
 async fn run_trial(nodes: &Nodes, Plan { tasks, options }: Plan) {
     nodes.0.lock().unwrap().began_at = Instant::now();
     let endpoints: Vec<_> = (0..options.endpoints)
         .map(|index| format!("http://node{index}"))
         .collect();
     let http = Client::builder(TokioExecutor::new()).build(nodes.clone());
-    let client = K2vClient::builder("garage", endpoints.join(","), "id", "secret")
+    let client = builder(&endpoints.join(","), &options)
         .adopt_region()
         .pipelining(options.pipelining.unwrap_or(true))
         .http_client(HttpClient::from_hyper(http))

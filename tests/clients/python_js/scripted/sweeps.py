@@ -60,9 +60,9 @@ def successors(faults: tuple[str, ...]) -> Iterable[str]:
 def is_final(client: Client, safety: str, fault: str) -> bool:
     if client.name != "Rust":
         return FAULTS[fault].is_final
-    # It has no function for credentials, and the page states which other faults end a call without an id.
+    # The page states which other faults end a call without an id.
     is_not_repeated = safety != IDENTIFIED and fault in ("silent", "internal", "garbled")
-    return FAULTS[fault].is_final or fault in RENEWING or is_not_repeated
+    return FAULTS[fault].is_final or is_not_repeated
 
 
 def is_throttled_late(attempt: Attempt, first: Attempt) -> bool:
@@ -297,7 +297,7 @@ def watches_follow_the_rules(client: Client) -> None:
         ends = [fault for fault in faults if fault and FAULTS[fault].is_final]
         assert ends in ([], [last]), "it goes on after a refusal that cannot pass"
         if last:
-            is_corrected_in_vain = last in ("skewed", *RENEWING) and (faults.count(last) > 1 or client.name == "Rust")
+            is_corrected_in_vain = last in ("skewed", *RENEWING) and faults.count(last) > 1
             assert ends or is_corrected_in_vain, f"it gives up after {last}"
             assert trial.last.error == FAULTS[last].error
         else:

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::mem;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -33,6 +33,7 @@ use crate::client::{CallResponse, K2vClient};
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::Error;
 use crate::retry::Safety;
+use crate::sign::Signer;
 use crate::trace::{self, TraceSource};
 use crate::{limits, outage};
 
@@ -65,15 +66,31 @@ struct State {
     refused_at: BTreeMap<usize, Instant>,
 }
 
-/// The way to the task that gathers attempts for one bucket and endpoint.
+/// The way to the task that gathers attempts for one bucket, endpoint and signer.
 #[derive(Debug)]
 struct Queue {
     runtime: runtime::Id,
-    endpoint: usize,
-    bucket_path: String,
+    route: Route,
     /// It needs no bound of its own: it holds only the calls that were made until the task's next
     /// turn.
     entries: mpsc::UnboundedSender<Entry>,
+}
+
+/// What the attempts of one request have in common.
+#[derive(Clone, Debug)]
+struct Route {
+    endpoint: usize,
+    bucket_path: String,
+    /// Each call must know which credentials a refusal is about, and which key has signed its write.
+    signer: Arc<Signer>,
+}
+
+impl PartialEq for Route {
+    fn eq(&self, other: &Self) -> bool {
+        self.endpoint == other.endpoint
+            && self.bucket_path == other.bucket_path
+            && Arc::ptr_eq(&self.signer, &other.signer)
+    }
 }
 
 /// One attempt in a queue or a pipeline.
@@ -140,19 +157,13 @@ impl Pipelines {
     }
 
     /// Adds an entry to its open queue. If there is none, it opens one and returns the other end.
-    fn enqueue(
-        &self,
-        endpoint: usize,
-        bucket_path: &str,
-        mut entry: Entry,
-    ) -> Option<mpsc::UnboundedReceiver<Entry>> {
+    fn enqueue(&self, route: &Route, mut entry: Entry) -> Option<mpsc::UnboundedReceiver<Entry>> {
         let runtime = Handle::current().id();
         let mut state = self.state();
-        let found = state.queues.iter().find(|queue| {
-            queue.runtime == runtime
-                && queue.endpoint == endpoint
-                && queue.bucket_path == bucket_path
-        });
+        let found = state
+            .queues
+            .iter()
+            .find(|queue| queue.runtime == runtime && queue.route == *route);
         if let Some(queue) = found {
             match queue.entries.send(entry) {
                 Ok(()) => return None,
@@ -165,8 +176,7 @@ impl Pipelines {
         state.queues.retain(|queue| !queue.entries.is_closed());
         state.queues.push(Queue {
             runtime,
-            endpoint,
-            bucket_path: bucket_path.to_owned(),
+            route: route.clone(),
             entries,
         });
         Some(gathered)
@@ -214,12 +224,13 @@ impl K2vClient {
             caller,
         };
 
-        let bucket_path = call.bucket_path();
-        if let Some(queue) = pipelines.enqueue(chosen.index, bucket_path, entry) {
-            let gathering = self
-                .clone()
-                .gather(chosen.index, bucket_path.to_owned(), queue);
-            tokio::spawn(gathering);
+        let route = Route {
+            endpoint: chosen.index,
+            bucket_path: call.bucket_path().to_owned(),
+            signer: call.signer.clone()?,
+        };
+        if let Some(queue) = pipelines.enqueue(&route, entry) {
+            tokio::spawn(self.clone().gather(route, queue));
         }
         outcome.await.unwrap_or_else(|_| {
             let cause = "the runtime has ended the pipeline's task";
@@ -228,12 +239,7 @@ impl K2vClient {
     }
 
     /// Empties a queue into pipelines, each of which runs in a task of its own.
-    async fn gather(
-        self,
-        endpoint: usize,
-        bucket_path: String,
-        mut queue: mpsc::UnboundedReceiver<Entry>,
-    ) {
+    async fn gather(self, route: Route, mut queue: mpsc::UnboundedReceiver<Entry>) {
         // The answers of one pipeline wake many callers, whose next calls belong together again.
         for _ in 0..GATHERING_TURNS {
             let_ready_tasks_run().await;
@@ -249,9 +255,12 @@ impl K2vClient {
 
         for group in groups(entries) {
             if self.inner.pipelines.are_enough(group.len()) {
-                let pipeline = Pipeline::new(&bucket_path, group);
+                let pipeline = Pipeline::new(&route, group);
                 // The entries have trace contexts, and the request has none.
-                tokio::spawn(trace::inherit(None, pipeline.run(self.clone(), endpoint)));
+                tokio::spawn(trace::inherit(
+                    None,
+                    pipeline.run(self.clone(), route.endpoint),
+                ));
             } else {
                 group.into_iter().for_each(|entry| entry.settle(None));
             }

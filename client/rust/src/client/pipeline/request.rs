@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Entry, Outcome, wire};
+use super::{Entry, Outcome, Route, wire};
 use crate::call::Call;
 use crate::client::send::{JSON_LINES, content_type, remote_error};
 use crate::client::{CallResponse, K2vClient};
@@ -36,10 +36,14 @@ enum Slot {
 }
 
 impl Pipeline {
-    pub(super) fn new(bucket_path: &str, entries: Vec<Entry>) -> Self {
+    pub(super) fn new(route: &Route, entries: Vec<Entry>) -> Self {
         let parts: Vec<_> = entries.iter().map(|entry| &entry.json[..]).collect();
         Self {
-            call: Call::pipeline(bucket_path, wire::body(&parts)),
+            call: Call::pipeline(
+                &route.bucket_path,
+                Arc::clone(&route.signer),
+                wire::body(&parts),
+            ),
             slots: entries.into_iter().map(Slot::Waiting).collect(),
         }
     }

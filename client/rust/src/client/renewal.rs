@@ -1,0 +1,127 @@
+//! Signs an attempt with current credentials, and makes it again if they have ended.
+//!
+//! The refused request has had no effect. So this happens whatever the retry policy is, and does not
+//! count as a failed attempt.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Response;
+use hyper::body::Incoming;
+
+use crate::call::Call;
+use crate::client::deadline::Deadline;
+use crate::client::{CallResponse, K2vClient};
+use crate::endpoint_pool::ChosenEndpoint;
+use crate::error::Error;
+use crate::http_client::HttpClient;
+use crate::sign::Signer;
+use crate::{limits, outage};
+
+/// How one attempt is made.
+#[derive(Clone, Copy)]
+pub(super) struct AttemptRules {
+    pub(super) silence_max: Duration,
+    pub(super) may_fail_over: bool,
+    /// The failed attempts of the call so far.
+    pub(super) failures: u32,
+}
+
+/// An attempt that was handed to an endpoint.
+pub(super) struct Attempted<'a> {
+    pub(super) chosen: ChosenEndpoint<'a>,
+    /// `None` if it is unknown, because the attempt's task was ended.
+    pub(super) signer: Option<Arc<Signer>>,
+    pub(super) answer: Result<CallResponse, Error>,
+}
+
+impl K2vClient {
+    /// Gets credentials, chooses an endpoint, and makes an [attempt](Self::attempt) there. After the
+    /// outer error, the attempt has had no effect.
+    pub(super) async fn attempt_signed(
+        &self,
+        mut call: Call,
+        rules: AttemptRules,
+        deadline: Deadline,
+        may_share: bool,
+    ) -> Result<Attempted<'_>, Error> {
+        let mut has_renewed = false;
+        loop {
+            let signer = self.await_signer(deadline.time_left()).await?;
+            if call
+                .bound_key_id
+                .as_ref()
+                .is_some_and(|id| id != signer.key_id())
+            {
+                let cause = "the write cannot be repeated, because its access key was replaced";
+                return Err(Error::CredentialsDenied(cause.into()));
+            }
+            call.signer = Some(Arc::clone(&signer));
+
+            outage::copy_leaves()?;
+            let chosen = self.endpoint_for(&call, deadline.time_left()).await?;
+            if !call.safety.is_idempotent() {
+                // A plain write must not meet a connection that was closed while the program was
+                // busy. This lets the runtime look at its connections first.
+                tokio::task::yield_now().await;
+            }
+
+            if !call.upload_time().is_zero() {
+                self.inner
+                    .progress
+                    .record_upload(deadline.began, call.upload_time());
+            }
+            let rules = AttemptRules {
+                silence_max: rules.silence_max.min(deadline.time_left()),
+                ..rules
+            };
+            let mut answer = self.attempt(chosen, &call, rules, may_share).await;
+
+            if let Err(error) = &answer
+                && self.inner.credentials.renew_after(error, &signer)
+            {
+                // Credentials that end during a wait were good when it began, so it may outlast many.
+                let has_waited =
+                    call.held.is_some() && chosen.since.elapsed() >= limits::WAITED_MIN;
+                if has_waited && call.bound_key_id.is_none() {
+                    // A copy would wait anew. After this answer, the caller asks for the rest of its
+                    // time. Not so a take in doubt: only a copy tells what an earlier one has taken.
+                    answer = Ok(CallResponse::of_empty_wait(&call));
+                } else if has_waited || !has_renewed {
+                    has_renewed = true;
+                    continue;
+                }
+            }
+            return Ok(Attempted {
+                chosen,
+                signer: Some(signer),
+                answer,
+            });
+        }
+    }
+
+    /// Makes one attempt to open a stream of events.
+    pub(crate) async fn open_events(
+        &self,
+        http: &HttpClient,
+        mut call: Call,
+    ) -> Result<Response<Incoming>, Error> {
+        let mut has_renewed = false;
+        loop {
+            let signer = self.await_signer(Duration::MAX).await?;
+            call.signer = Some(Arc::clone(&signer));
+            match self.open_signed_events(http, &call).await {
+                Err(error)
+                    if self.inner.credentials.renew_after(&error, &signer) && !has_renewed =>
+                {
+                    has_renewed = true;
+                }
+                opened => return opened,
+            }
+        }
+    }
+
+    pub(super) async fn await_signer(&self, time_left: Duration) -> Result<Arc<Signer>, Error> {
+        self.inner.credentials.get(time_left, || self.now()).await
+    }
+}
