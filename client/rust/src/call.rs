@@ -40,6 +40,8 @@ pub(crate) const CAUSALITY_TOKEN: HeaderName = HeaderName::from_static("x-garage
 /// ```
 #[derive(Clone, Debug)]
 pub struct Call {
+    /// Its name in the protocol, such as `ReadItem`.
+    pub(crate) operation: &'static str,
     pub(crate) method: Method,
     /// Encoded: `/bucket` or `/bucket/partition-key`.
     pub(crate) path: String,
@@ -102,7 +104,12 @@ pub(crate) struct WireWatch {
 impl Call {
     /// Reads one item.
     pub fn read_item(bucket: &str, pk: &str, sk: &str) -> Result<Self, InvalidArgument> {
-        let mut call = Self::new(Method::GET, partition_path(bucket, pk)?, Safety::Read);
+        let mut call = Self::new(
+            "ReadItem",
+            Method::GET,
+            partition_path(bucket, pk)?,
+            Safety::Read,
+        );
         call.accept = Some(ANY_VALUES);
         call.query = query([("sort_key", sort_key(sk)?)]);
         call.is_item_or_transaction = true;
@@ -119,6 +126,7 @@ impl Call {
         timeout: Option<Duration>,
     ) -> Result<Self, InvalidArgument> {
         let mut call = Self::read_item(bucket, pk, sk)?;
+        call.operation = "PollItem";
         let seconds = timeout.map(|timeout| whole_seconds(timeout).to_string());
         call.query = query(
             [
@@ -172,12 +180,13 @@ impl Call {
         }
 
         check_options(op)?;
-        let method = if op.value.is_tombstone() {
-            Method::DELETE
+        let (operation, method) = if op.value.is_tombstone() {
+            ("DeleteItem", Method::DELETE)
         } else {
-            Method::PUT
+            ("InsertItem", Method::PUT)
         };
         let mut call = Self::new(
+            operation,
             method,
             partition_path(bucket, &op.partition_key)?,
             write_safety([op]),
@@ -206,7 +215,7 @@ impl Call {
 
     /// Lists the partitions of a bucket.
     pub fn read_index(bucket: &str, range: &KeyRange) -> Result<Self, InvalidArgument> {
-        let mut call = Self::new(Method::GET, bucket_path(bucket)?, Safety::Read);
+        let mut call = Self::new("ReadIndex", Method::GET, bucket_path(bucket)?, Safety::Read);
         let limit = range.limit.map(|limit| limit.to_string());
         call.query = query(
             [
@@ -230,7 +239,12 @@ impl Call {
             op.token.as_ref().map(token_text).transpose()?;
             check_options(op)?;
         }
-        let call = Self::new(Method::POST, bucket_path(bucket)?, write_safety(ops));
+        let call = Self::new(
+            "InsertBatch",
+            Method::POST,
+            bucket_path(bucket)?,
+            write_safety(ops),
+        );
         call.with_json(&ops)
     }
 
@@ -239,7 +253,7 @@ impl Call {
         for query in queries {
             partition_key(&query.partition_key)?;
         }
-        Self::post(bucket_path(bucket)?, "search", Safety::Read).with_json(&queries)
+        Self::post("ReadBatch", bucket_path(bucket)?, "search", Safety::Read).with_json(&queries)
     }
 
     /// Deletes several ranges or items, of any partitions.
@@ -247,7 +261,13 @@ impl Call {
         for query in queries {
             partition_key(&query.partition_key)?;
         }
-        Self::post(bucket_path(bucket)?, "delete", Safety::BlindWrite).with_json(&queries)
+        Self::post(
+            "DeleteBatch",
+            bucket_path(bucket)?,
+            "delete",
+            Safety::BlindWrite,
+        )
+        .with_json(&queries)
     }
 
     /// Reads a range with a marker, or waits until something in it changes that the marker does not
@@ -259,7 +279,12 @@ impl Call {
         seen: Option<&SeenMarker>,
         timeout: Option<Duration>,
     ) -> Result<Self, InvalidArgument> {
-        let mut call = Self::post(partition_path(bucket, pk)?, "poll_range", Safety::Read);
+        let mut call = Self::post(
+            "PollRange",
+            partition_path(bucket, pk)?,
+            "poll_range",
+            Safety::Read,
+        );
         call.held = Some(timeout.unwrap_or(limits::POLL_TIMEOUT_DEFAULT));
         call.with_json(&WireQuery {
             range,
@@ -280,10 +305,15 @@ impl Call {
         second_slash.map_or(&self.path, |(at, _)| &self.path[..at])
     }
 
+    /// The bucket as it stands in the path.
+    pub(crate) fn bucket(&self) -> &str {
+        self.bucket_path().trim_start_matches('/')
+    }
+
     /// A small read of the same bucket, which probes whether a server responds.
     pub(crate) fn probe(&self) -> Self {
         let path = format!("{}/{PROBE_KEY}", self.bucket_path());
-        let mut call = Self::new(Method::GET, path, Safety::Read);
+        let mut call = Self::new("ReadItem", Method::GET, path, Safety::Read);
         call.accept = Some(ANY_VALUES);
         call.query = query([("sort_key", PROBE_KEY)]);
         call.is_probe = true;
@@ -292,7 +322,12 @@ impl Call {
     }
 
     pub(crate) fn item_limits() -> Self {
-        Self::new(Method::GET, "/.well-known/k2v-limits".into(), Safety::Read)
+        Self::new(
+            "Limits",
+            Method::GET,
+            "/.well-known/k2v-limits".into(),
+            Safety::Read,
+        )
     }
 
     /// Reads and deletes items of one partition.
@@ -302,6 +337,7 @@ impl Call {
         take: &WireTake<'_>,
     ) -> Result<Self, InvalidArgument> {
         let mut call = Self::post(
+            "Take",
             partition_path(bucket, pk)?,
             "take",
             Safety::ConditionalWrite,
@@ -324,7 +360,7 @@ impl Call {
         } else {
             Safety::ConditionalWrite
         };
-        let mut call = Self::post(partition_path(bucket, pk)?, "transact", safety);
+        let mut call = Self::post("Transact", partition_path(bucket, pk)?, "transact", safety);
         call.is_item_or_transaction = true;
         call.with_json(&WireTransact { ops })
     }
@@ -335,7 +371,7 @@ impl Call {
             content_type: Some(JSON),
             signer: Some(signer),
             body,
-            ..Self::post(bucket_path.to_owned(), "pipeline", Safety::Read)
+            ..Self::post("Pipeline", bucket_path.to_owned(), "pipeline", Safety::Read)
         }
     }
 
@@ -368,7 +404,7 @@ impl Call {
         if watch.prefix.as_deref() == Some("") {
             return Err(InvalidArgument::EmptyPrefix);
         }
-        Self::post(bucket_path(bucket)?, "watch", Safety::Read).with_json(watch)
+        Self::post("Watch", bucket_path(bucket)?, "watch", Safety::Read).with_json(watch)
     }
 
     /// Revokes the temporary credentials whose policy has `name` in this `field`. A repetition at
@@ -379,8 +415,13 @@ impl Call {
         name: &str,
         now_ms: u64,
     ) -> Result<Self, InvalidArgument> {
-        Self::post(bucket_path(bucket)?, "revoke", Safety::CoveredWrite)
-            .with_json(&json!({ field: name, "now": now_ms }))
+        Self::post(
+            "Revoke",
+            bucket_path(bucket)?,
+            "revoke",
+            Safety::CoveredWrite,
+        )
+        .with_json(&json!({ field: name, "now": now_ms }))
     }
 
     /// Makes an InsertBatch answer with the token and ETag of each write.
@@ -392,15 +433,16 @@ impl Call {
     }
 
     /// A `POST` whose query names the action.
-    fn post(path: String, action: &'static str, safety: Safety) -> Self {
+    fn post(operation: &'static str, path: String, action: &'static str, safety: Safety) -> Self {
         Self {
             query: query([(action, "")]),
-            ..Self::new(Method::POST, path, safety)
+            ..Self::new(operation, Method::POST, path, safety)
         }
     }
 
-    fn new(method: Method, path: String, safety: Safety) -> Self {
+    fn new(operation: &'static str, method: Method, path: String, safety: Safety) -> Self {
         Self {
+            operation,
             method,
             path,
             query: String::new(),

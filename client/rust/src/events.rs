@@ -240,11 +240,10 @@ struct EventConnection {
 impl EventConnection {
     async fn open(bucket: &Bucket, request: &WireWatch) -> Result<Self, Error> {
         let pool = bucket.client.http_client().for_waiting_call();
-        match bucket
-            .client
-            .open_events(&pool, Call::watch(&bucket.name, request)?)
-            .await
-        {
+        let call = Call::watch(&bucket.name, request)?;
+        let operation = call.operation;
+        let opening = bucket.client.open_events(&pool, call);
+        match trace::in_span(operation, &bucket.name, opening).await {
             Ok(response) => Ok(Self {
                 request_id: trace::request_id(response.headers()),
                 body: response.into_body(),
@@ -302,7 +301,9 @@ impl Subscriber {
             }
 
             (self.on_interruption)(&error);
-            sleep(policy.pause(self.failures_in_a_row, rand::random())).await;
+            let pause = policy.pause(self.failures_in_a_row, rand::random());
+            trace::repetition(&error, pause);
+            sleep(pause).await;
         }
     }
 

@@ -133,6 +133,13 @@
 //! Every call has a [deadline](RetryPolicy::deadline), every attempt a timeout, and every response a
 //! size limit ([`limits`]). [`ClientBuilder`] changes them.
 //!
+//! # Tracing
+//!
+//! Each call of the protocol runs in a span of the crate `tracing`, named `k2v`, with the fields
+//! `operation`, `bucket` and, if it fails, `error`. Each repetition is an event with its `error` and
+//! its `pause`. Both have the level `DEBUG`, so the filter `k2v_client=debug` shows them. A program
+//! without a subscriber gets them through the crate `log`.
+//!
 //! # Keys
 //! Keys are any non-empty text: `a//b`, `a/../b`, `%2F`, quotes, line feeds. They are encoded so
 //! that nothing on the way changes them.

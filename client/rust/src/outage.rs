@@ -207,7 +207,7 @@ impl Reporter {
 impl Default for Reporter {
     fn default() -> Self {
         Self(Arc::new(|error| {
-            log::warn!("going on after an error: {error}");
+            tracing::warn!("going on after an error: {error}");
         }))
     }
 }

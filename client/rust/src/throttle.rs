@@ -10,8 +10,8 @@ use http::HeaderMap;
 use http::header::RETRY_AFTER;
 
 use crate::error::Error;
-use crate::limits;
 use crate::retry::{RetryPolicy, jittered_pause};
+use crate::{limits, trace};
 
 /// The 429s of one call.
 pub(crate) struct Throttle {
@@ -72,7 +72,10 @@ impl Throttle {
 
     /// Makes that pause, or returns the error if there is none.
     pub(crate) async fn wait_out(&mut self, error: Error, elapsed: Duration) -> Result<(), Error> {
-        let pause = self.pause(&error, elapsed, rand::random()).ok_or(error)?;
+        let Some(pause) = self.pause(&error, elapsed, rand::random()) else {
+            return Err(error);
+        };
+        trace::repetition(&error, pause);
         tokio::time::sleep(pause).await;
         Ok(())
     }

@@ -1,14 +1,37 @@
-//! The two headers by which a request is found in the servers' logs.
+//! How a call is followed: its span and events for `tracing`, and the two headers by which its
+//! requests are found in the servers' logs.
 
 use std::fmt;
+use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use tracing::{Instrument, field};
 
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 
 tokio::task_local! {
     /// The `traceparent` of the task that this one makes a request for.
     static INHERITED: Option<String>;
+}
+
+/// Runs a call with all its attempts in a span. Keys and values are left out, because they may be
+/// personal data.
+pub(crate) async fn in_span<T, E: fmt::Display>(
+    operation: &'static str,
+    bucket: &str,
+    call: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let span = tracing::debug_span!("k2v", operation, bucket, error = field::Empty);
+    let outcome = call.instrument(span.clone()).await;
+    if let Err(error) = &outcome {
+        span.record("error", field::display(error));
+    }
+    outcome
+}
+
+/// The event for a request that is made again after `pause`.
+pub(crate) fn repetition(error: &dyn fmt::Display, pause: Duration) {
+    tracing::debug!(%error, ?pause, "repeating the request");
 }
 
 /// Lets `future` send the present task's `traceparent` from another task.

@@ -10,6 +10,7 @@ use crate::limits;
 use crate::op::Op;
 use crate::partition::Partition;
 use crate::retry::jittered_pause;
+use crate::trace;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -308,6 +309,7 @@ async fn pause_before(round: u32) {
             round,
             rand::random(),
         );
+        trace::repetition(&"another writer has changed the item", pause);
         tokio::time::sleep(pause).await;
     }
 }

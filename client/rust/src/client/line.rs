@@ -9,6 +9,7 @@ use std::pin::pin;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
+use tracing::Instrument;
 
 use crate::call::{Call, Line};
 use crate::client::K2vClient;
@@ -69,7 +70,7 @@ impl K2vClient {
         let mut task = JoinSet::new();
         task.spawn(trace::inherit(
             self.inner.trace.as_ref(),
-            outage::inherit(attempt),
+            outage::inherit(attempt.in_current_span()),
         ));
 
         let endpoints = &self.inner.endpoints;

@@ -13,7 +13,7 @@ use crate::nonce::nonce;
 use crate::retry::RetryPolicy;
 use crate::seconds::Seconds;
 use crate::throttle::Throttle;
-use crate::{limits, outage};
+use crate::{limits, outage, trace};
 
 impl K2vClient {
     pub(super) async fn send_once<T>(
@@ -94,10 +94,14 @@ impl K2vClient {
                 rand::random(),
             ) {
                 Next::RepeatAfter(pause) => {
+                    trace::repetition(&error, pause);
                     outage::blame(error);
                     tokio::time::sleep(pause).await;
                 }
-                Next::NewId => id = self.request_id(),
+                Next::NewId => {
+                    trace::repetition(&error, Duration::ZERO);
+                    id = self.request_id();
+                }
                 Next::Fail => return Err(error),
                 Next::Unknown => return Err(Error::OutcomeUnknown(Box::new(error))),
             }

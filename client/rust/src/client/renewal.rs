@@ -16,7 +16,7 @@ use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::Error;
 use crate::http_client::HttpClient;
 use crate::sign::Signer;
-use crate::{limits, outage};
+use crate::{limits, outage, trace};
 
 /// How one attempt is made.
 #[derive(Clone, Copy)]
@@ -88,6 +88,7 @@ impl K2vClient {
                     // time. Not so a take in doubt: only a copy tells what an earlier one has taken.
                     answer = Ok(CallResponse::of_empty_wait(&call));
                 } else if has_waited || !has_renewed {
+                    trace::repetition(error, Duration::ZERO);
                     has_renewed = true;
                     continue;
                 }
@@ -114,6 +115,7 @@ impl K2vClient {
                 Err(error)
                     if self.inner.credentials.renew_after(&error, &signer) && !has_renewed =>
                 {
+                    trace::repetition(&error, Duration::ZERO);
                     has_renewed = true;
                 }
                 opened => return opened,

@@ -13,7 +13,7 @@ use crate::throttle::{Throttle, retry_after};
 use crate::token::{CausalityToken, ETag};
 use crate::trace::request_id;
 use crate::write::Written;
-use crate::{expiry, limits, outage};
+use crate::{expiry, limits, outage, trace};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use http::header::CONTENT_TYPE;
@@ -54,13 +54,18 @@ impl K2vClient {
         parse: impl Fn(CallResponse) -> Result<T, Error>,
     ) -> Result<T, Error> {
         if call.safety == Safety::ConditionalWrite {
-            return self.send_once(call, parse).await;
+            return trace::in_span(call.operation, call.bucket(), self.send_once(call, parse))
+                .await;
         }
         parse(self.send(call).await?).map_err(|error| Error::OutcomeUnknown(Box::new(error)))
     }
 
     /// Sends a read or a plain write, with retries according to the policy.
     pub(crate) async fn send(&self, call: &Call) -> Result<CallResponse, Error> {
+        trace::in_span(call.operation, call.bucket(), self.send_with_retries(call)).await
+    }
+
+    async fn send_with_retries(&self, call: &Call) -> Result<CallResponse, Error> {
         let policy = &self.inner.retry;
         let timeout = call.held.map_or(self.inner.request_timeout, |held| {
             held.saturating_add(limits::POLL_SLACK)
@@ -114,6 +119,7 @@ impl K2vClient {
             attempts.made += 1;
             match policy.verdict(attempts, call.safety, failure, rand::random()) {
                 Verdict::RepeatAfter(pause) if pause < deadline.time_left() => {
+                    trace::repetition(&error, pause);
                     tokio::time::sleep(pause).await;
                 }
                 _ if may_be_applied => return Err(Error::OutcomeUnknown(Box::new(error))),
@@ -249,6 +255,7 @@ impl K2vClient {
                         return Err(Error::ClockSkew(remote));
                     };
                     self.adopt_server_time(server_time);
+                    trace::repetition(&remote, Duration::ZERO);
                     has_corrected_time = true;
                 }
                 Err(Error::WrongRegion(remote))
@@ -257,6 +264,7 @@ impl K2vClient {
                     let Some(adopted) = &self.signer_of(call)?.adopted_region else {
                         return Err(Error::WrongRegion(remote));
                     };
+                    trace::repetition(&remote, Duration::ZERO);
                     adopted.get_or_init(|| remote.region);
                     has_corrected_region = true;
                 }

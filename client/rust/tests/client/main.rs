@@ -15,6 +15,7 @@ mod listings;
 mod pipelines;
 mod scripted;
 mod server;
+mod spans;
 mod tls;
 mod updates;
 mod watching;
