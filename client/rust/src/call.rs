@@ -57,8 +57,8 @@ pub struct Call {
     /// For how long a call with an id waits out 429s, if that is less than the retry policy allows.
     pub(crate) patience: Option<Duration>,
     pub(crate) line: Line,
-    /// Whether it is a ReadItem or a Transact, the calls that a pipeline can carry.
-    pub(crate) is_item_or_transaction: bool,
+    /// `None` unless it is one of the calls that a pipeline can carry.
+    pub(crate) shareable: Option<Arc<Shareable>>,
     /// Whether it only asks if a server responds.
     pub(crate) is_probe: bool,
     /// The id of the request that this call repeats, of which a copy may have been applied.
@@ -68,6 +68,19 @@ pub struct Call {
     /// The access key of a copy that may have been applied. A request id belongs to one key, so the
     /// cluster would apply the write again under another.
     pub(crate) bound_key_id: Option<String>,
+}
+
+/// A call that a pipeline can carry, with its keys as they were given.
+#[derive(Debug)]
+pub(crate) enum Shareable {
+    ReadItem {
+        pk: String,
+        sk: String,
+    },
+    /// Its operations are the call's body.
+    Transact {
+        pk: String,
+    },
 }
 
 /// The calls that share one [`limits::CALLS_MAX`].
@@ -112,7 +125,10 @@ impl Call {
         );
         call.accept = Some(ANY_VALUES);
         call.query = query([("sort_key", sort_key(sk)?)]);
-        call.is_item_or_transaction = true;
+        call.shareable = Some(Arc::new(Shareable::ReadItem {
+            pk: pk.to_owned(),
+            sk: sk.to_owned(),
+        }));
         Ok(call)
     }
 
@@ -127,6 +143,7 @@ impl Call {
     ) -> Result<Self, InvalidArgument> {
         let mut call = Self::read_item(bucket, pk, sk)?;
         call.operation = "PollItem";
+        call.shareable = None;
         let seconds = timeout.map(|timeout| whole_seconds(timeout).to_string());
         call.query = query(
             [
@@ -361,7 +378,7 @@ impl Call {
             Safety::ConditionalWrite
         };
         let mut call = Self::post("Transact", partition_path(bucket, pk)?, "transact", safety);
-        call.is_item_or_transaction = true;
+        call.shareable = Some(Arc::new(Shareable::Transact { pk: pk.to_owned() }));
         call.with_json(&WireTransact { ops })
     }
 
@@ -454,7 +471,7 @@ impl Call {
             held: None,
             patience: None,
             line: Line::Usual,
-            is_item_or_transaction: false,
+            shareable: None,
             is_probe: false,
             repeated_id: None,
             signer: None,

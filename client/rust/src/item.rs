@@ -1,4 +1,4 @@
-//! An item as it was read: its values, and the token that covers them.
+//! An item as it was read: its values, and the token that covers them. Also the result of a write.
 
 use crate::error::{Error, InvalidResponse};
 use crate::expiry;
@@ -92,6 +92,18 @@ pub struct Entry {
     pub sort_key: String,
     /// The item.
     pub item: Item,
+}
+
+/// The result of a write. It serves the next write of the item without a read.
+///
+/// After a `set` by an access key that may not read, both fields are empty, and calls refuse them.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Written {
+    /// Covers the new value and what it replaced.
+    #[serde(rename = "ct")]
+    pub token: CausalityToken,
+    /// The ETag that the item has while this write is its only value.
+    pub etag: ETag,
 }
 
 /// A value in JSON: standard base64 with padding, or `null` for a tombstone.

@@ -203,7 +203,7 @@ pub use events::{Event, Events, Prune, ResetReason};
 pub use expiry::Expiry;
 pub use future::CallFuture;
 pub use http_client::HttpClient;
-pub use item::{Entry, IntoData, Item, Value};
+pub use item::{Entry, IntoData, Item, Value, Written};
 pub use json::{AsJson, TryIntoData, to_json};
 pub use lock::{HeldLock, Lock};
 pub use op::{Condition, Op, OpResult, Taken};
@@ -221,7 +221,7 @@ pub use token::{CausalityToken, ETag, SeenMarker};
 pub use transact::Write;
 pub use update::{Edit, LastBy, Resolve, Resolver, Union, Update};
 pub use url::ConnectionUrl;
-pub use write::{Insert, Written};
+pub use write::Insert;
 
 /// Compiles the examples in this package's README.
 #[cfg(doctest)]

@@ -7,8 +7,6 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use serde::Deserialize;
-
 use crate::batch::{BatchInsert, check_count};
 use crate::bucket::Bucket;
 use crate::call::Call;
@@ -16,19 +14,8 @@ use crate::client::CallResponse;
 use crate::error::{Error, InvalidArgument, InvalidResponse};
 use crate::expiry::{Expiry, expiry_methods};
 use crate::future::{CallFuture, Deferred};
-use crate::token::{CausalityToken, ETag};
-
-/// The result of a write. It serves the next write of the item without a read.
-///
-/// After a `set` by an access key that may not read, both fields are empty, and calls refuse them.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Written {
-    /// Covers the new value and what it replaced.
-    #[serde(rename = "ct")]
-    pub token: CausalityToken,
-    /// The ETag that the item has while this write is its only value.
-    pub etag: ETag,
-}
+use crate::item::Written;
+use crate::token::CausalityToken;
 
 /// A plain write, made by [`Partition::insert`](crate::Partition::insert). Set its options, then
 /// await it.

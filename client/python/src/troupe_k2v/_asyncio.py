@@ -14,7 +14,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 from . import _bucket, _lock, _partition, _queue, _rate_limit
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import Caller
+from ._calls import Caller, SharedAttempt
 from ._effects import (
     Admit,
     Ask,
@@ -26,7 +26,6 @@ from ._effects import (
     Receive,
     Resolve,
     Send,
-    Share,
     Steps,
     Stream,
     Watchdog,
@@ -81,7 +80,7 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
                 admitted = None
             try:
                 result: object = None
-                if isinstance(effect, Share):
+                if isinstance(effect, SharedAttempt):
                     result = await _within(effect.timeout, state.gatherer.share(effect))
                 elif not isinstance(effect, Admit):
                     result = await _perform(state.loop, caller, effect)

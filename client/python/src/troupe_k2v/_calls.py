@@ -174,6 +174,17 @@ class Endpoint:
         """Until the monotonic clock shows this, calls travel alone."""
 
 
+@dataclass(slots=True)
+class SharedAttempt(Share):
+    """The attempt that a `Share` sends."""
+
+    caller: Caller
+    """Not always that of the operation: dead letters may go to another bucket."""
+    endpoint: Endpoint
+    call: Call
+    silence_max: float
+
+
 class Throttle:
     """The pauses after 429s. None ends after the monotonic clock shows `until`."""
 
@@ -395,7 +406,7 @@ class Caller:
             # After a failure it travels alone, so that a call succeeds even where only pipelines fail.
             may_share = call.may_share and self._pipelining and not attempts.failures
             if may_share and time.monotonic() >= endpoint.pipelines_from:
-                if answer := (yield from _share(Share(self, endpoint, call, attempts.timeout()))):
+                if answer := (yield from _share(SharedAttempt(self, endpoint, call, attempts.timeout()))):
                     return self._accept(call, answer, parse)
 
             # An upload on a slow link can look like a frozen node, so after a failure it gets its time.
@@ -755,7 +766,7 @@ def _segment(text: str) -> str:
     return "/" + ("%2E" * len(text) if text in (".", "..") else percent_encode(text))
 
 
-def _share(attempt: Share) -> Steps[Answer | None]:
+def _share(attempt: SharedAttempt) -> Steps[Answer | None]:
     try:
         outcome: Answer | OSError | None = yield attempt
     except OSError as error:

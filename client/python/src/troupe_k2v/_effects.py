@@ -15,10 +15,7 @@ from concurrent.futures import Future
 from contextlib import closing
 from dataclasses import dataclass
 from socket import socket
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, cast
-
-if TYPE_CHECKING:
-    from ._calls import Call, Caller, Endpoint
+from typing import Any, Generic, TypeAlias, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -71,18 +68,13 @@ class Receive:
     is_frozen: "Watchdog | None" = None
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Share:
-    """Sends one attempt of a call in a pipeline with concurrent ones.
+    """Sends one attempt of a call in a pipeline with concurrent ones. Its subclass `SharedAttempt` names the call.
 
     The result is its `Answer`, the `OSError` of the request, or `None` if the attempt is to travel alone.
     """
 
-    caller: "Caller"
-    """Not always that of the operation: dead letters may go to another bucket."""
-    endpoint: "Endpoint"
-    call: "Call"
-    silence_max: float
     timeout: float = math.inf
     was_sent: bool = False
     """The driver sets it once a node may have the attempt."""

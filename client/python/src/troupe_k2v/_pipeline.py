@@ -16,8 +16,19 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from . import _limits as limits
-from ._calls import PARSE_ERRORS, REQUEST_ID, Answer, Call, Caller, Endpoint, Safety, is_correctable, read_answer
-from ._effects import Share, Steps
+from ._calls import (
+    PARSE_ERRORS,
+    REQUEST_ID,
+    Answer,
+    Call,
+    Caller,
+    Endpoint,
+    Safety,
+    SharedAttempt,
+    is_correctable,
+    read_answer,
+)
+from ._effects import Steps
 from ._errors import InvalidRequest, Unavailable
 from ._http import Connection
 from ._items import JSON
@@ -36,7 +47,7 @@ REFUSALS = (400, 403, 404, 405, 413)
 
 @dataclass(slots=True)
 class Entry:
-    attempt: Share
+    attempt: SharedAttempt
     outcome: asyncio.Future[Outcome]
     """It is cancelled with its call."""
     encoded: bytes = b""
@@ -55,7 +66,7 @@ class Gatherer:
         self._driver = driver
         self._gathered: dict[Endpoint, list[Entry]] = {}
 
-    async def share(self, attempt: Share) -> Outcome:
+    async def share(self, attempt: SharedAttempt) -> Outcome:
         entry = Entry(attempt, self._loop.create_future())
         entries = self._gathered.setdefault(attempt.endpoint, [])
         entries.append(entry)

@@ -7,10 +7,11 @@ mod once;
 mod pipeline;
 mod probe;
 mod renewal;
+mod response;
 mod send;
 
 pub use builder::ClientBuilder;
-pub(crate) use send::CallResponse;
+pub(crate) use response::CallResponse;
 
 use crate::call::{CAUSALITY_TOKEN, Call};
 use crate::credentials::CredentialSource;

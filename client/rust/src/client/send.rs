@@ -1,49 +1,29 @@
 //! Sends a call: signs it, sends it, reads the response and retries according to the policy.
 
-use crate::call::{CAUSALITY_TOKEN, Call};
+use crate::call::Call;
 use crate::client::K2vClient;
 use crate::client::deadline::Deadline;
 use crate::client::renewal::{AttemptRules, Attempted};
+use crate::client::response::{
+    BYTES, CallResponse, ETAG, EVENTS, JSON, JSON_LINES, content_type, remote_error,
+};
 use crate::endpoint_pool::{ChosenEndpoint, Endpoint};
-use crate::error::{Error, FailedCondition, InvalidResponse, RemoteError, TlsFailure};
+use crate::error::{Error, InvalidResponse, TlsFailure};
 use crate::http_client::HttpClient;
-use crate::item::{Item, Value, parse_values};
 use crate::retry::{Attempts, Safety, Verdict};
-use crate::throttle::{Throttle, retry_after};
-use crate::token::{CausalityToken, ETag};
+use crate::throttle::Throttle;
 use crate::trace::request_id;
-use crate::write::Written;
-use crate::{expiry, limits, outage, trace};
+use crate::{limits, outage, trace};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy;
 use rustls::CertificateError;
-use serde::Deserialize;
 use std::error::Error as StdError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// A copy of `ETag`, which proxies change when they compress, and may add to any answer.
-const ETAG: HeaderName = HeaderName::from_static("x-troupe-etag");
-const EXPIRES: HeaderName = HeaderName::from_static("x-troupe-expires");
-const APPLIED: HeaderName = HeaderName::from_static("x-troupe-applied");
-
-const JSON: &str = "application/json";
-const BYTES: &str = "application/octet-stream";
-const EVENTS: &str = "text/event-stream";
-pub(super) const JSON_LINES: &str = "application/x-ndjson";
-
-/// A successful response.
-#[derive(Debug)]
-pub(crate) struct CallResponse {
-    pub(super) status: StatusCode,
-    pub(super) headers: HeaderMap,
-    pub(super) body: Bytes,
-}
 
 impl K2vClient {
     /// Sends a write and parses its answer. An answer that cannot be parsed leaves the outcome
@@ -358,112 +338,6 @@ pub(super) async fn within<T>(
         .unwrap_or(Err(Error::Timeout { after }))
 }
 
-impl CallResponse {
-    /// The answer of a node at which a poll or a take has waited in vain.
-    pub(super) fn of_empty_wait(call: &Call) -> Self {
-        let (status, body) = match call.safety {
-            Safety::Read => (StatusCode::NOT_MODIFIED, ""),
-            _ => (StatusCode::OK, r#"{"items":[]}"#),
-        };
-        Self {
-            status,
-            headers: HeaderMap::new(),
-            body: body.into(),
-        }
-    }
-
-    /// Expects the empty response of a write.
-    pub(crate) fn nothing(self) -> Result<(), Error> {
-        match self.status {
-            StatusCode::NO_CONTENT => Ok(()),
-            status => Err(self.invalid(InvalidResponse::Status(status))),
-        }
-    }
-
-    /// Expects the token and the ETag of a write.
-    pub(crate) fn written(self) -> Result<Written, Error> {
-        let etag = etag_of(&self.headers).ok_or_else(|| self.invalid(InvalidResponse::NoETag));
-        let token = token_of(&self.headers).ok_or_else(|| self.invalid(InvalidResponse::NoToken));
-        self.nothing()?;
-        let etag = etag?;
-        Ok(Written {
-            token: token?,
-            etag,
-        })
-    }
-
-    pub(crate) fn json<T>(
-        self,
-        parse: impl FnOnce(&[u8]) -> Result<T, InvalidResponse>,
-    ) -> Result<T, Error> {
-        match self.status {
-            StatusCode::OK => parse(&self.body).map_err(|cause| self.invalid(cause)),
-            status => Err(self.invalid(InvalidResponse::Status(status))),
-        }
-    }
-
-    /// Parses an item in any of its three formats.
-    pub(crate) fn item(self) -> Result<Item, Error> {
-        self.parse_item().map_err(|cause| self.invalid(cause))
-    }
-
-    /// `None` if a poll timed out without changes.
-    pub(crate) fn unless_unchanged(self) -> Option<Self> {
-        (self.status != StatusCode::NOT_MODIFIED).then_some(self)
-    }
-
-    fn invalid(&self, cause: InvalidResponse) -> Error {
-        Error::InvalidResponse(cause, request_id(&self.headers))
-    }
-
-    fn parse_item(&self) -> Result<Item, InvalidResponse> {
-        let values = match self.status {
-            StatusCode::NO_CONTENT => vec![Value::Tombstone],
-            StatusCode::OK => match content_type(&self.headers) {
-                Some(BYTES) => vec![Value::Data(self.body.clone())],
-                Some(JSON) => parse_values(&self.body)?,
-                Some(_) | None => return Err(InvalidResponse::ContentType),
-            },
-            status => return Err(InvalidResponse::Status(status)),
-        };
-        if values.is_empty() {
-            return Err(InvalidResponse::NoValues);
-        }
-
-        let token = token_of(&self.headers).ok_or(InvalidResponse::NoToken)?;
-        let seconds = self
-            .headers
-            .get(EXPIRES)
-            .map(|header| expiry::parse_header(header.as_bytes()));
-        let expires = expiry::times(&seconds.transpose()?.unwrap_or_default(), values.len())?;
-        Ok(Item {
-            token,
-            values,
-            etag: etag_of(&self.headers),
-            expires,
-        })
-    }
-}
-
-/// The content type without parameters, which a proxy may have added.
-pub(super) fn content_type(headers: &HeaderMap) -> Option<&str> {
-    headers
-        .get(CONTENT_TYPE)?
-        .to_str()
-        .ok()?
-        .split(';')
-        .next()
-        .map(str::trim)
-}
-
-fn token_of(headers: &HeaderMap) -> Option<CausalityToken> {
-    Some(headers.get(CAUSALITY_TOKEN)?.to_str().ok()?.into())
-}
-
-fn etag_of(headers: &HeaderMap) -> Option<ETag> {
-    Some(headers.get(ETAG)?.to_str().ok()?.into())
-}
-
 /// Reads a response body to its end, calling `record_activity` for each chunk.
 async fn read_body(
     mut body: Incoming,
@@ -495,46 +369,6 @@ async fn read_body(
         whole.extend_from_slice(&data);
     }
     Ok(whole.freeze())
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct WireError {
-    code: String,
-    message: String,
-    path: String,
-    failed: Vec<FailedCondition>,
-    server_time: Option<u64>,
-    region: String,
-}
-
-/// Parses an error response. A [foreign](RemoteError::is_foreign) one yields only a status.
-pub(super) fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
-    let WireError {
-        code,
-        message,
-        path,
-        failed,
-        server_time,
-        region,
-    } = serde_json::from_slice(if status.as_u16() < 400 { b"" } else { body }).unwrap_or_default();
-
-    let is_unapplied = matches!(status.as_u16(), 300..=499 | 511)
-        || headers.get(APPLIED).is_some_and(|applied| applied == "no");
-    RemoteError {
-        status,
-        code,
-        message,
-        path,
-        token: token_of(headers),
-        etag: etag_of(headers),
-        failed,
-        is_unapplied,
-        server_time,
-        region,
-        request_id: request_id(headers),
-        retry_after: retry_after(headers),
-    }
 }
 
 /// Whether an answer does not even begin like HTTP. hyper reveals that only in its message.

@@ -126,9 +126,7 @@ impl Pipelines {
         if self.mode == Pipelining::Off || failures > 0 {
             return None;
         }
-        if !call.is_item_or_transaction || call.held.is_some() {
-            return None;
-        }
+        call.shareable.as_ref()?;
         // A lease must not depend on other calls, and a wait must know whether its write has left.
         if matches!(call.line, Line::Leases) || outage::is_in_wait() {
             return None;

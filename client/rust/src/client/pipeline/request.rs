@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Entry, Outcome, Route, wire};
 use crate::call::Call;
-use crate::client::send::{JSON_LINES, content_type, remote_error};
+use crate::client::response::{JSON_LINES, content_type, remote_error};
 use crate::client::{CallResponse, K2vClient};
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::{Error, Source};

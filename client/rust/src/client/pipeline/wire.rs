@@ -11,11 +11,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::call::{Call, JSON};
+use crate::call::{Call, JSON, Shareable};
 use crate::client::CallResponse;
 use crate::error::Source;
 use crate::limits;
@@ -31,17 +30,19 @@ pub(super) fn entry(call: &Call, traceparent: Option<&HeaderValue>) -> Option<Ve
     let bytes = ENTRY_FRAME_BYTES + call.path.len() + call.query.len() + call.body.len();
     let mut json = Vec::with_capacity(bytes);
 
-    let (_, partition_key) = call.path.rsplit_once('/')?;
     json.extend_from_slice(br#"{"pk":"#);
-    push_key(&mut json, partition_key)?;
-
-    if let Some(sort_key) = call.query.strip_prefix("sort_key=") {
-        json.extend_from_slice(br#","sk":"#);
-        push_key(&mut json, sort_key)?;
-    } else {
-        // A repetition travels alone, and its request id is bound to these very bytes.
-        json.extend_from_slice(br#","transact":"#);
-        json.extend_from_slice(&call.body);
+    match call.shareable.as_deref()? {
+        Shareable::ReadItem { pk, sk } => {
+            serde_json::to_writer(&mut json, pk).ok()?;
+            json.extend_from_slice(br#","sk":"#);
+            serde_json::to_writer(&mut json, sk).ok()?;
+        }
+        Shareable::Transact { pk } => {
+            serde_json::to_writer(&mut json, pk).ok()?;
+            // A repetition travels alone, and its request id is bound to these very bytes.
+            json.extend_from_slice(br#","transact":"#);
+            json.extend_from_slice(&call.body);
+        }
     }
 
     if let Some(text) = traceparent.and_then(|value| value.to_str().ok()) {
@@ -90,12 +91,6 @@ struct WireLine<'a> {
     headers: BTreeMap<&'a str, String>,
     #[serde(borrow)]
     body: Option<&'a RawValue>,
-}
-
-/// Appends a key, which is given as it stands in a URL, as a JSON string.
-fn push_key(json: &mut Vec<u8>, encoded: &str) -> Option<()> {
-    let key = percent_decode_str(encoded).decode_utf8().ok()?;
-    serde_json::to_writer(json, &key).ok()
 }
 
 #[cfg(test)]
