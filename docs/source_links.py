@@ -17,9 +17,10 @@ PAGE_OF_GUIDE = {
     "client/python/README.md": "docs/how-to/python-client.md",
     "client/javascript/README.md": "docs/how-to/javascript-client.md",
     "client/rust/README.md": "docs/how-to/rust-client.md",
+    "client/cli/README.md": "docs/how-to/k2v-cli.md",
 }
 GUIDE_OF_PAGE = {page: guide for guide, page in PAGE_OF_GUIDE.items()}
-TITLE_OF_PAGE = dict(zip(GUIDE_OF_PAGE, ["The Python client", "The JavaScript client", "The Rust client and k2v-cli"]))
+TITLE_OF_PAGE = dict(zip(GUIDE_OF_PAGE, ["The Python client", "The JavaScript client", "The Rust client", "k2v-cli"]))
 
 
 def rewrite(chapter):

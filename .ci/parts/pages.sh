@@ -31,7 +31,7 @@ first_command() {
         PATH=$built/debug:$PATH
         # Profiles are kept there.
         export XDG_CONFIG_HOME=$folder/config
-        try_examples client/rust/README.md
+        try_examples client/cli/README.md
         try_examples client/rust/README.md rust run_rust client/rust/README.md
         try_examples docs/how-to/import-export.md
         try_examples docs/reference/k2v-api.md

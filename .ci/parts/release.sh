@@ -19,7 +19,7 @@ check_documents() {
         grep -q "$name" "$artefacts"/*.cdx.json || fail "the SBOM lacks $name"
     done
     tar --directory "$scratch" -xf "$artefacts"/*-book.tar.gz
-    grep -q 'id="moving-data"' "$scratch"/*-book/how-to/rust-client.html || fail "the book lacks the guides of the clients"
+    grep -q 'id="moving-data"' "$scratch"/*-book/how-to/k2v-cli.html || fail "the book lacks the guides of the clients"
     ! grep -rl 'href="file:' "$scratch"/*-book || fail "these pages link to the builder's disk"
     if ! provide_conda syft || ! provide_conda lychee; then
         skip "reading the SBOM and the book" "micromamba cannot install syft and lychee"

@@ -133,6 +133,12 @@
 //! Every call has a [deadline](RetryPolicy::deadline), every attempt a timeout, and every response a
 //! size limit ([`limits`]). [`ClientBuilder`] changes them.
 //!
+//! Runtimes that share a client never share a request, but they do share connections, which end with
+//! the runtime that opened them. A call on such a connection is repeated as after any cut, and a plain
+//! write without a token fails with [`Error::OutcomeUnknown`]. A runtime that is kept but no longer
+//! driven blocks its connections, and its calls keep their [places](limits::CALLS_MAX). Other calls
+//! can then run into their deadline, so give a short-lived or idle runtime its own client.
+//!
 //! # Tracing
 //!
 //! Each call of the protocol runs in a span of the crate `tracing`, named `k2v`, with the fields

@@ -28,6 +28,10 @@ use tokio::time::Instant;
 /// missing items. With another server they fail with [`Error::Unsupported`] before they write. The
 /// calls of [`Bucket`] work with every server, and so does [`resolve`](Self::resolve).
 ///
+/// The exception is an [`insert`](Self::insert) by a key that may not read, which cannot find out
+/// beforehand. Such a server stores the value without its expiry, and the error is
+/// [`Error::OutcomeUnknown`].
+///
 /// ```no_run
 /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
 /// use std::time::Duration;

@@ -1,9 +1,9 @@
-//! Where this `k2v-cli` deviates from the older one. `client/rust/README.md` lists the same for
+//! Where this `k2v-cli` deviates from the older one. `client/cli/README.md` lists the same for
 //! users.
 
 /// One call and what is answered today.
 pub(super) struct Deviation {
-    /// The wording of `client/rust/README.md`.
+    /// The wording of `client/cli/README.md`.
     pub(super) reason: &'static str,
     pub(super) args: &'static [&'static str],
     pub(super) code: i32,

@@ -180,10 +180,10 @@ fn every_deviation_is_of_a_recorded_call_and_documented() {
             "{:?}",
             deviation.args
         );
-        let guide = include_str!("../../../client/rust/README.md");
+        let guide = include_str!("../../../client/cli/README.md");
         assert!(
             guide.contains(deviation.reason),
-            "client/rust/README.md does not say: {}",
+            "client/cli/README.md does not say: {}",
             deviation.reason
         );
     }
