@@ -110,6 +110,7 @@ class Section:
         packages = (Path(shutil.which("garage") or "/").parent.parent / "conda-meta").glob("garage-*")
         output = "".join(f"garage {package.name.split('-')[1]}\n" for package in packages) + output
         peers = {"Garage": r"(?m)^garage (\S+)", "etcd": r"etcd Version: (\S+)", "Redis": r"Redis server v=(\S+)"}
+        peers["NATS"] = r"nats-server: v(\S+)"
         versions = [f"{name} {found[1]}" for name, pattern in peers.items() if (found := re.search(pattern, output))]
         generator = self.generator_build()
         return [f"{datetime.date.today()}: {', '.join(versions)}; {generator} build of the load generator.\n{disk}. {ready}"]
@@ -183,7 +184,8 @@ class Section:
         rates = table(self.gateway(f"--no-disk-probe --others --pipelines 8,32,64 {arguments}", rounds=7), "workload")
         add_best(rates, r"etcd, (\d+) connections? /s", "etcd /s", "its connections")
         garages = ["Garage, flushing /s", "Garage, no flush /s"]
-        plain = rates.only("Troupe /s", "p99 ms", *garages, "etcd /s", "its connections", "Redis /s")
+        others = [*garages, "etcd /s", "its connections", "NATS, no flush /s", "Redis /s"]
+        plain = rates.only("Troupe /s", "p99 ms", "Troupe, called at its leader /s", *others)
 
         troupe = ["Troupe, pipelined /s", "calls in a request"]
         redis = ["Redis, pipelined /s", "commands in a write"]

@@ -132,7 +132,7 @@ benchmarks() {
     program
     cargo test --workspace --no-run --bench gateway --bench committer --bench neighbours --bench scale
     cargo build --workspace --bin bench-application
-    # The benchmark installs etcd, Redis and PostgreSQL itself, with apt.
+    # The benchmark installs etcd, NATS, Redis and PostgreSQL itself, with apt.
     provide iproute2 || true
     provide_conda garage || true
     # These clients stand for older ones. Without them, the benchmark cannot package its own either, and says so.

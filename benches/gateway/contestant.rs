@@ -5,7 +5,7 @@ use crate::node::Node;
 use crate::response::Protocol;
 use crate::server::{ProcessorTime, Server};
 use crate::workload::{Operation, VALUE, Workload};
-use crate::{Options, etcd, garage, k2v, redis};
+use crate::{Options, etcd, garage, k2v, nats, redis};
 
 /// The bare server stores nothing: its speed shows in this many seconds.
 const BARE_SECONDS_MAX: f64 = 5.0;
@@ -29,6 +29,8 @@ pub(crate) struct Contestant<'s> {
 #[derive(Clone, Copy)]
 pub(crate) enum Api<'s> {
     K2v(&'s Node),
+    /// A node that leads all transactions of its cluster. Only those are measured.
+    Leader(&'s Node),
     /// The bare server gets the requests that this node gets.
     Bare(&'s Node),
     Garage(&'s Node),
@@ -36,6 +38,7 @@ pub(crate) enum Api<'s> {
     Etcd {
         channels: usize,
     },
+    Nats,
     Redis,
 }
 
@@ -79,10 +82,12 @@ impl<'s> Contestant<'s> {
             Api::K2v(node) => {
                 !workload.is_conditional() || k2v::Client::new(node).knows_conditions()
             }
+            Api::Leader(_) => workload.is_conditional(),
             // It ignores conditions, so its inserts stand for the conditional writes.
             Api::Bare(_) => !workload.is_conditional(),
             Api::Garage(_) => garage::WORKLOADS.contains(&workload),
             Api::Etcd { channels } => workload.is_compared() && channels <= workload.connections(),
+            Api::Nats => nats::WORKLOADS.contains(&workload),
             Api::Redis => workload.is_compared(),
         }
     }
@@ -153,8 +158,9 @@ impl<'s> Contestant<'s> {
     fn protocol(&self) -> Protocol {
         match (self.api, self.pipeline) {
             (Api::K2v(_), Some(calls)) => Protocol::HttpPipeline { calls },
-            (Api::K2v(_) | Api::Bare(_) | Api::Garage(_), _) => Protocol::Http,
+            (Api::K2v(_) | Api::Leader(_) | Api::Bare(_) | Api::Garage(_), _) => Protocol::Http,
             (Api::Etcd { channels }, _) => Protocol::Grpc { channels },
+            (Api::Nats, _) => Protocol::Nats,
             (Api::Redis, Some(calls)) => Protocol::RespPipeline { calls },
             (Api::Redis, None) => Protocol::Resp,
         }
@@ -175,7 +181,7 @@ impl<'s> Contestant<'s> {
 
     fn render(&self, operations: impl Iterator<Item = Operation>) -> Vec<Vec<u8>> {
         match self.api {
-            Api::K2v(node) | Api::Bare(node) | Api::Garage(node) => {
+            Api::K2v(node) | Api::Leader(node) | Api::Bare(node) | Api::Garage(node) => {
                 let client = k2v::Client::new(node);
                 operations
                     .map(|operation| client.request(&operation, &VALUE))
@@ -183,6 +189,9 @@ impl<'s> Contestant<'s> {
             }
             Api::Etcd { channels } => operations
                 .map(|operation| etcd::request(channels, &operation, &VALUE))
+                .collect(),
+            Api::Nats => operations
+                .flat_map(|operation| nats::requests(&operation, &VALUE))
                 .collect(),
             Api::Redis => operations
                 .map(|operation| redis::request(&operation, &VALUE))

@@ -1,6 +1,7 @@
 //! A load generator that costs little: one thread, and one request in flight per connection.
 
 use crate::grpc::Channel;
+use crate::nats::Inbox;
 use crate::response::{self, Protocol, Response};
 use crate::server::PATIENCE;
 use futures_util::future::join_all;
@@ -84,6 +85,7 @@ pub(crate) struct Connection {
 enum Link {
     Own(TcpStream, Parser),
     Shared(Channel),
+    Nats(Inbox),
 }
 
 /// Returns `None` until the bytes hold a whole response.
@@ -308,6 +310,7 @@ impl Connection {
                 channel.call(request, &mut self.buffer).await?;
                 Ok((0, true))
             }
+            Link::Nats(inbox) => inbox.call(request, &mut self.buffer).await,
         }
     }
 }
@@ -338,6 +341,7 @@ impl Connector {
                 connect().await?,
                 Box::new(move |bytes| response::resp_pipeline(bytes, calls)),
             ),
+            Protocol::Nats => Link::Nats(Inbox::open(connect().await?, number).await?),
             Protocol::Grpc { channels } => {
                 let open = || async { connect().await.map(Channel::open) };
                 let channel = self.channels[number % channels].get_or_try_init(open);

@@ -26,6 +26,7 @@ mod grpc;
 mod idle;
 mod k2v;
 mod load;
+mod nats;
 mod node;
 mod others;
 mod polls;
@@ -103,8 +104,9 @@ struct Options {
     #[arg(long, value_name = "CALLS", value_delimiter = ',')]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=CONNECTIONS as u64))]
     pipelines: Vec<usize>,
-    /// Also measure a `garage` that is on the path and etcd, with as many nodes, and without
-    /// `--cluster` Redis; as root, install the latter two with apt-get if they are missing
+    /// Also measure a `garage` that is on the path, etcd and NATS, with as many nodes; without
+    /// `--cluster` Redis, and with it a Troupe whose called node leads all transactions; as root,
+    /// install etcd, NATS and Redis with apt-get if they are missing
     #[arg(long = "others", conflicts_with_all = ["is_running", "stored"])]
     has_others: bool,
     /// Start this many nodes, with three replicas of everything; if nothing else is compared, also
@@ -414,6 +416,8 @@ fn compare(options: &Options, folder: &Path) {
         ));
     }
     let others = options.has_others.then(|| Others::start(options, folder));
+    let led_nodes = options.cluster.filter(|_| options.has_others);
+    let leader = led_nodes.map(|nodes| node::start_led_cluster(&options.program, nodes.get()));
     let bare = bare::start(folder);
 
     let mut contestants = vec![
@@ -425,6 +429,10 @@ fn compare(options: &Options, folder: &Path) {
             .iter()
             .map(|(name, node)| Contestant::of_node(name, node)),
     );
+    if let Some(node) = &leader {
+        let name = "Troupe, called at its leader";
+        contestants.push(Contestant::new(name, &node.server, Api::Leader(node)));
+    }
     contestants.extend(others.iter().flat_map(Others::contestants));
     if options.includes(idle::NAME) {
         idle::print(options, &contestants);

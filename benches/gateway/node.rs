@@ -65,6 +65,19 @@ pub(crate) fn start_cluster(program: &Path, nodes: usize) -> Node {
     measured(|environment| Cluster::start_at_once(program, nodes, "", environment).lend(0))
 }
 
+/// Starts a cluster whose called node leads all transactions, as etcd's called member does.
+pub(crate) fn start_led_cluster(program: &Path, nodes: usize) -> Node {
+    measured(|environment| {
+        let cluster = Cluster::start_at_once(program, nodes, "", environment);
+        let id = cluster.command(0, &["node", "id", "--quiet"]);
+        let (id, _address) = id.split_once('@').expect("an id and an address");
+        cluster.command(0, &["layout", "assign", id, "--zone", "called"]);
+        cluster.command(0, &["layout", "config", "--leader-zones", "called"]);
+        cluster.apply();
+        cluster.lend(0)
+    })
+}
+
 /// Nodes log only errors, and take their other settings from the benchmark's `TROUPE_` variables.
 pub(crate) fn with_environment<T>(start: impl FnOnce(&[(&str, &str)]) -> T) -> T {
     let settings: Vec<_> = std::env::vars()

@@ -3,13 +3,14 @@
 use crate::contestant::{Api, Contestant};
 use crate::node::Node;
 use crate::server::Server;
-use crate::{Options, debian, etcd, garage, redis};
+use crate::{Options, debian, etcd, garage, nats, redis};
 use std::num::NonZeroUsize;
 use std::path::Path;
 
 pub(crate) struct Others {
     garages: Vec<(&'static str, Node)>,
     etcd: Option<Server>,
+    nats: Option<Server>,
     redis: Option<Server>,
 }
 
@@ -20,6 +21,8 @@ impl Others {
         let etcd = debian::provide(etcd::PACKAGE, etcd::PROGRAM)
             .then(|| etcd::start(nodes, &[], &folder.join("etcd")).expect("etcd starts"))
             .map(|(server, _)| server);
+        let nats = debian::provide(nats::PACKAGE, nats::PROGRAM)
+            .then(|| nats::start(nodes, &folder.join("nats")));
 
         // Redis acknowledges a write before its replicas have it, so its cluster is no comparison.
         let has_redis = options.is_single() && debian::provide(redis::PACKAGE, redis::PROGRAM);
@@ -34,6 +37,7 @@ impl Others {
         Others {
             garages,
             etcd,
+            nats,
             redis,
         }
     }
@@ -48,6 +52,9 @@ impl Others {
             for (name, channels) in etcd::CHANNELS {
                 add(name, server, Api::Etcd { channels });
             }
+        }
+        if let Some(server) = &self.nats {
+            add("NATS, no flush", server, Api::Nats);
         }
         if let Some(server) = &self.redis {
             add("Redis", server, Api::Redis);

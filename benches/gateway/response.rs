@@ -15,6 +15,8 @@ pub(crate) enum Protocol {
     RespPipeline {
         calls: usize,
     },
+    /// A request and its reply in the protocol of NATS.
+    Nats,
     /// The calls of a load are spread over this many TCP connections.
     Grpc {
         channels: usize,
@@ -22,7 +24,8 @@ pub(crate) enum Protocol {
 }
 
 pub(crate) struct Response<'b> {
-    /// HTTP's status line and headers, or the first line of RESP. Empty for gRPC.
+    /// HTTP's status line and headers, the first line of RESP, or all before the payload of a
+    /// message of NATS. Empty for gRPC.
     pub(crate) head: &'b str,
     /// A chunked body includes its framing.
     pub(crate) body: &'b [u8],
@@ -65,6 +68,23 @@ pub(crate) fn resp(bytes: &[u8]) -> Option<Response<'_>> {
         head,
         body,
         is_success: is_resp_success(bytes),
+    })
+}
+
+/// `None` until `bytes` hold a whole message. The server's greeting or a ping may precede it.
+pub(crate) fn nats(bytes: &[u8]) -> Option<Response<'_>> {
+    let start = memmem::find(bytes, b"MSG _INBOX.")?;
+    let (line, rest) = split_after(&bytes[start..], b"\r\n")?;
+    let length = line.trim_end().rsplit(' ').next()?;
+    let length: usize = length.parse().expect("the line ends with a length");
+    let (head, body) = bytes.split_at(bytes.len() - rest.len());
+
+    // A status, such as 404, is only sent for a failure.
+    let is_success = !body.starts_with(b"NATS/1.0 ") && memmem::find(body, b"\"error\":").is_none();
+    (body.len() >= length + 2).then(|| Response {
+        head: std::str::from_utf8(head).expect("a head is text"),
+        body,
+        is_success,
     })
 }
 

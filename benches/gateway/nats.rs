@@ -1,0 +1,168 @@
+//! The key-value store of NATS, with its defaults: a write is acknowledged before it is flushed.
+//!
+//! A bucket is a stream that keeps the last message of each subject. The requests here are those
+//! that the clients of NATS send for such a bucket.
+
+use crate::load::ask;
+use crate::response::{self, Protocol};
+use crate::server::{PATIENCE, Server};
+use crate::workload::{Key, Operation, Workload};
+use memchr::memmem;
+use serde_json::{Value, json};
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use troupe_harness::{Process, free_address, wait_within};
+
+pub(crate) const PACKAGE: &str = "nats-server";
+pub(crate) const PROGRAM: &str = "nats-server";
+
+/// NATS has neither batches nor ranges.
+pub(crate) const WORKLOADS: [Workload; 6] = [
+    Workload::Read,
+    Workload::Insert,
+    Workload::Create,
+    Workload::Set,
+    Workload::LoneRead,
+    Workload::LoneInsert,
+];
+
+const STREAM: &str = "KV_bench";
+/// Stands in a ready-made request for the inbox of the connection that will send it.
+const ANY_INBOX: &str = "_INBOX.????";
+/// Refuses a write if its key has a value.
+const IF_NEW: &str = "NATS/1.0\r\nNats-Expected-Last-Subject-Sequence: 0\r\n\r\n";
+
+/// Starts `servers` servers below `folder`, with a bucket of at most three replicas. The load goes
+/// to the bucket's leader, which is the best case.
+pub(crate) fn start(servers: usize, folder: &Path) -> Server {
+    let clients: Vec<_> = (0..servers).map(|_| free_address()).collect();
+    let routes: Vec<_> = (0..servers)
+        .map(|_| format!("nats://{}", free_address()))
+        .collect();
+    let spawn = |at: usize| {
+        let mut command = Command::new(PROGRAM);
+        command
+            .args(["--jetstream", "--name", &at.to_string()])
+            .args(["--addr", &clients[at].ip().to_string()])
+            .args(["--port", &clients[at].port().to_string()])
+            .arg("--store_dir")
+            .arg(folder.join(at.to_string()));
+        if servers > 1 {
+            command
+                .args(["--cluster_name", "bench", "--cluster", &routes[at]])
+                .args(["--routes", &routes.join(",")]);
+        }
+        Process::spawn(command.stderr(Stdio::null()))
+    };
+    let processes = (0..servers).map(spawn).collect();
+
+    let leader = wait_within(PATIENCE, "NATS has a bucket", || {
+        create_bucket(clients[0], servers.min(3))
+    });
+    Server::of(clients[leader], processes)
+}
+
+/// Returns the number of the server that leads the bucket. It can be repeated.
+fn create_bucket(address: SocketAddr, replicas: usize) -> Result<usize, String> {
+    let settings = json!({
+        "name": STREAM,
+        "subjects": ["$KV.bench.>"],
+        "storage": "file",
+        "num_replicas": replicas,
+        "max_msgs_per_subject": 1,
+        "discard": "new",
+        "allow_direct": true,
+        "allow_rollup_hdrs": true,
+        "deny_delete": true,
+    });
+    // A cluster that has no leader yet refuses the first request, but would ignore the second.
+    let call = |subject: &str, body: &str| {
+        let request = publish(subject, "", body.as_bytes());
+        ask(address, Protocol::Nats, &request).map_err(|error| format!("{error:?}"))
+    };
+    call("$JS.API.INFO", "")?;
+    let answer = call(
+        &format!("$JS.API.STREAM.CREATE.{STREAM}"),
+        &settings.to_string(),
+    )?;
+    if replicas == 1 {
+        return Ok(0);
+    }
+
+    let stream: Value = serde_json::from_str(&answer).map_err(|error| error.to_string())?;
+    let leader = stream["cluster"]["leader"].as_str();
+    leader.and_then(|name| name.parse().ok()).ok_or(answer)
+}
+
+/// The requests that perform an operation: one, or for a batch one for each item.
+pub(crate) fn requests(operation: &Operation, value: &[u8]) -> Vec<Vec<u8>> {
+    let subject = |key: &Key| format!("$KV.bench.{}.{}", key.partition, key.sort);
+    let put = |key: &Key| publish(&subject(key), "", value);
+    match operation {
+        // Any replica may answer this from its own copy.
+        Operation::Read(key) => {
+            let get = format!("$JS.API.DIRECT.GET.{STREAM}.{}", subject(key));
+            vec![publish(&get, "", b"")]
+        }
+        Operation::Insert(key) | Operation::Set(key) => vec![put(key)],
+        Operation::Create(key) => vec![publish(&subject(key), IF_NEW, value)],
+        Operation::Batch(keys) => keys.iter().map(put).collect(),
+        _ => unreachable!("NATS runs only its `WORKLOADS`"),
+    }
+}
+
+fn publish(subject: &str, headers: &str, body: &[u8]) -> Vec<u8> {
+    let header_bytes = headers.len();
+    let total_bytes = header_bytes + body.len();
+    let head = match headers {
+        "" => format!("PUB {subject} {ANY_INBOX} {total_bytes}\r\n"),
+        _ => format!("HPUB {subject} {ANY_INBOX} {header_bytes} {total_bytes}\r\n{headers}"),
+    };
+    [head.as_bytes(), body, b"\r\n"].concat()
+}
+
+/// A connection, and the subject to which its answers are sent.
+pub(crate) struct Inbox {
+    stream: TcpStream,
+    subject: String,
+    /// The request that is being sent.
+    request: Vec<u8>,
+}
+
+impl Inbox {
+    /// `number` tells the connections of a load apart, and has at most four digits.
+    pub(crate) async fn open(mut stream: TcpStream, number: usize) -> io::Result<Inbox> {
+        let subject = format!("_INBOX.{number:04}");
+        let options = json!({"verbose": false, "headers": true, "no_responders": true});
+        let greeting = format!("CONNECT {options}\r\nSUB {subject} 1\r\n");
+        stream.write_all(greeting.as_bytes()).await?;
+        Ok(Inbox {
+            stream,
+            subject,
+            request: Vec::new(),
+        })
+    }
+
+    /// Reads the answer into `buffer`. Returns the length of its head, and whether it is a success.
+    pub(crate) async fn call(
+        &mut self,
+        request: &[u8],
+        buffer: &mut Vec<u8>,
+    ) -> io::Result<(usize, bool)> {
+        let place = memmem::find(request, ANY_INBOX.as_bytes()).expect("a request has an inbox");
+        request.clone_into(&mut self.request);
+        self.request[place..][..ANY_INBOX.len()].copy_from_slice(self.subject.as_bytes());
+        self.stream.write_all(&self.request).await?;
+
+        while self.stream.read_buf(buffer).await? > 0 {
+            if let Some(response) = response::nats(buffer) {
+                return Ok((response.head.len(), response.is_success));
+            }
+        }
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
+}
