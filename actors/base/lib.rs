@@ -8,7 +8,7 @@
 //! | [`mod@format`] | the version of all stored and sent formats |
 //! | [`clock`] | this machine's clocks |
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
-//! | [`process`] | the same clocks as global functions, for code that is not given its own |
+//! | [`process`] | what a process has only once, such as its clocks; each simulated node has its own |
 //! | [`knob`] | limits that the simulator lowers |
 //! | [`request_context`] | the request that a task works for: its id, its account, and where it has waited for how long |
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
