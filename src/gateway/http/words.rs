@@ -7,7 +7,7 @@ use super::error::ApiError;
 use super::k2v::expiry::EXPIRES_HEADER;
 use super::k2v::item_version::{ETAG_COPY, TOKEN_HEADER};
 use super::query::Query;
-use crate::call::{Access, Call};
+use crate::call::{Access, Call, Header};
 use actix_web::http::header::{ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 
 /// The header by which an `EventSource` resumes.
@@ -157,39 +157,19 @@ fn is_of_signers(name: &str) -> bool {
 
 fn parameters(call: Call, method: &str) -> &'static [&'static str] {
     match call {
-        Call::ReadItem => &["sort_key"],
-        Call::DeleteItem => &["sort_key", "id"],
-        Call::PollItem => &["sort_key", "causality_token", "timeout"],
-        Call::InsertItem => &["sort_key", "ttl", "expires", "id"],
-        Call::ReadIndex => &["prefix", "start", "end", "limit", "reverse"],
-        Call::InsertBatch => &["tokens", "id", "stamp"],
-        Call::ReadBatch => &["search"],
-        Call::DeleteBatch => &["delete"],
-        Call::PollRange => &["poll_range"],
-        Call::Take => &["take"],
-        Call::Revoke => &["revoke"],
-        Call::Pipeline => &["pipeline"],
-        Call::Transact => &["transact", "stamp"],
+        // With POST, the body names what is watched.
         Call::Watch if method == "POST" => &["watch"],
-        Call::Watch => &["watch", "partitions", "prefix", "last_event_id"],
+        _ => call.properties().parameters,
     }
 }
 
 fn takes_header(call: Call, name: &HeaderName) -> bool {
-    let is_condition = name == IF_MATCH || name == IF_NONE_MATCH;
-    match call {
-        Call::InsertItem | Call::DeleteItem => is_condition || name == TOKEN_HEADER,
-        Call::ReadItem => is_condition || name == NON_MONOTONIC_HEADER,
-        Call::ReadBatch | Call::PollItem | Call::PollRange => name == NON_MONOTONIC_HEADER,
-        Call::Watch => name == LAST_EVENT_ID,
-        Call::ReadIndex
-        | Call::InsertBatch
-        | Call::DeleteBatch
-        | Call::Take
-        | Call::Revoke
-        | Call::Pipeline
-        | Call::Transact => false,
-    }
+    call.properties().headers.iter().any(|header| match header {
+        Header::Condition => name == IF_MATCH || name == IF_NONE_MATCH,
+        Header::CausalityToken => name == TOKEN_HEADER,
+        Header::NonMonotonic => name == NON_MONOTONIC_HEADER,
+        Header::LastEventId => name == LAST_EVENT_ID,
+    })
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use strum::VariantArray;
 use troupe_base::lock;
 
 /// The kind of a request to the K2V port, according to its head.
@@ -19,50 +20,30 @@ pub enum CallKind {
     Unknown,
 }
 
-/// By [`CallKind::index`], as Garage names them.
-const NAMES: [&str; 16] = [
-    "ReadItem",
-    "PollItem",
-    "InsertItem",
-    "DeleteItem",
-    "ReadIndex",
-    "InsertBatch",
-    "ReadBatch",
-    "DeleteBatch",
-    "PollRange",
-    "Options",
-    "Unknown",
-    "Take",
-    "Watch",
-    "Transact",
-    "Revoke",
-    "Pipeline",
-];
-
 impl CallKind {
-    /// The name that Garage uses.
-    pub(crate) fn name(self) -> &'static str {
-        NAMES[self.index()]
+    /// The calls, and the two other kinds.
+    const COUNT: usize = Call::VARIANTS.len() + 2;
+
+    fn all() -> impl Iterator<Item = CallKind> {
+        let calls = Call::VARIANTS.iter().copied().map(CallKind::Call);
+        calls.chain([CallKind::Options, CallKind::Unknown])
     }
 
+    /// The name that Garage uses.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            CallKind::Call(call) => call.into(),
+            CallKind::Options => "Options",
+            CallKind::Unknown => "Unknown",
+        }
+    }
+
+    /// Its place in [`CallKind::all`].
     fn index(self) -> usize {
         match self {
-            CallKind::Call(Call::ReadItem) => 0,
-            CallKind::Call(Call::PollItem) => 1,
-            CallKind::Call(Call::InsertItem) => 2,
-            CallKind::Call(Call::DeleteItem) => 3,
-            CallKind::Call(Call::ReadIndex) => 4,
-            CallKind::Call(Call::InsertBatch) => 5,
-            CallKind::Call(Call::ReadBatch) => 6,
-            CallKind::Call(Call::DeleteBatch) => 7,
-            CallKind::Call(Call::PollRange) => 8,
-            CallKind::Call(Call::Take) => 11,
-            CallKind::Options => 9,
-            CallKind::Unknown => 10,
-            CallKind::Call(Call::Watch) => 12,
-            CallKind::Call(Call::Transact) => 13,
-            CallKind::Call(Call::Revoke) => 14,
-            CallKind::Call(Call::Pipeline) => 15,
+            CallKind::Call(call) => call as usize,
+            CallKind::Options => Self::COUNT - 2,
+            CallKind::Unknown => Self::COUNT - 1,
         }
     }
 }
@@ -78,7 +59,7 @@ pub struct CallMetrics {
     pub(crate) denials: Denials,
     /// The recent past.
     pub activity: Arc<Activity>,
-    kinds: [OfKind; NAMES.len()],
+    kinds: [OfKind; CallKind::COUNT],
     in_flight: AtomicU64,
 }
 
@@ -128,9 +109,8 @@ impl CallMetrics {
     /// Writes the metrics under Garage's names.
     pub fn write(&self, out: &mut Exposition) {
         let kinds = || {
-            NAMES
-                .iter()
-                .map(|name| ("api_endpoint", (*name).to_owned()))
+            CallKind::all()
+                .map(|kind| ("api_endpoint", kind.name().to_owned()))
                 .zip(&self.kinds)
         };
 

@@ -41,7 +41,7 @@ use super::throttle::{self, MeteredBody, UnpaidPipeline};
 use super::{cors, item_limits, preconditions, words};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, Payer, Share};
-use crate::call::{Access, Call};
+use crate::call::{Access, BodyKind, Call, Effect};
 use crate::edge::{self, Purpose};
 use crate::metrics::CallKind;
 use crate::rate::RateLimiter;
@@ -614,29 +614,18 @@ impl Gateway {
     /// `call` is `None` for an invalid route. Its body is read only to verify the signature before
     /// the error is returned.
     fn body_cap(&self, call: Option<Call>) -> (usize, ApiError) {
-        let bytes_max = match call {
-            Some(Call::InsertItem) => {
+        let bytes_max = match call.map_or(BodyKind::Unused, |call| call.properties().body) {
+            BodyKind::Value => {
                 let bytes_max = self.service.value_bytes_max;
                 return (bytes_max, ApiError::ValueTooLarge { bytes_max });
             }
-            Some(
-                Call::InsertBatch
-                | Call::ReadBatch
-                | Call::DeleteBatch
-                | Call::PollRange
-                | Call::Transact,
-            ) => self.body_bytes_max,
-            Some(Call::Pipeline) => PIPELINE_BODY_BYTES_MAX.min(self.body_bytes_max),
-            Some(Call::Watch) => WATCH_BODY_BYTES_MAX.min(self.body_bytes_max),
-            Some(
-                Call::Take
-                | Call::Revoke
-                | Call::ReadItem
-                | Call::PollItem
-                | Call::DeleteItem
-                | Call::ReadIndex,
-            )
-            | None => UNUSED_BODY_BYTES_MAX.min(self.body_bytes_max),
+            BodyKind::Items
+            | BodyKind::Ranges
+            | BodyKind::RangeAndMarker
+            | BodyKind::Operations => self.body_bytes_max,
+            BodyKind::Entries => PIPELINE_BODY_BYTES_MAX.min(self.body_bytes_max),
+            BodyKind::Partitions => WATCH_BODY_BYTES_MAX.min(self.body_bytes_max),
+            BodyKind::Options | BodyKind::Unused => UNUSED_BODY_BYTES_MAX.min(self.body_bytes_max),
         };
         (bytes_max, ApiError::BodyTooLarge { bytes_max })
     }
@@ -750,10 +739,10 @@ struct Routed<'a> {
 
 impl<'a> Routed<'a> {
     fn purpose(&self) -> Purpose {
-        match self.call.access() {
-            _ if self.call.is_poll() => Purpose::Poll,
-            Access::Read => Purpose::Read,
-            Access::Write => Purpose::Call,
+        match self.call.properties().effect {
+            Effect::Poll => Purpose::Poll,
+            Effect::Read => Purpose::Read,
+            Effect::Write | Effect::ReadOrWrite => Purpose::Call,
         }
     }
 
@@ -786,9 +775,7 @@ impl<'a> Routed<'a> {
             Ok(grant)
         };
         match grant(self.call.access()) {
-            // A transaction or a pipeline may turn out to hold only reads, and a key that only
-            // reads has users too.
-            Err(error) if matches!(self.call, Call::Transact | Call::Pipeline | Call::Revoke) => {
+            Err(error) if self.call.properties().effect == Effect::ReadOrWrite => {
                 grant(Access::Read).or(Err(error))
             }
             granted => granted,
