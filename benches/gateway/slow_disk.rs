@@ -1,48 +1,34 @@
 //! A disk on which every read takes the same time, however many are in flight.
 //!
-//! It is ext4 on a loop device with direct I/O, whose file this process serves through FUSE. The
-//! messages are those of `linux/fuse.h`, version 7.31.
+//! It is ext4 on a loop device with direct I/O, whose file this process serves through FUSE.
 
 use crate::cleanup::Cleanup;
 use crate::files;
 use std::fs::File;
-use std::io::{ErrorKind, IoSlice, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
+use troupe_harness::fuse::{self, Fuse, Operation};
 
 /// Room beside the copied files, for the file system's own blocks and for what the server writes.
 const SPARE_BYTES: u64 = 4 << 30;
-/// The longest read or write, and more requests in flight than a loop device makes.
-const TRANSFER_BYTES_MAX: u32 = 1 << 20;
-const IN_FLIGHT_MAX: u16 = 1024;
-
-const GETATTR: u32 = 3;
-const OPEN: u32 = 14;
-const READ: u32 = 15;
-const WRITE: u32 = 16;
-const INIT: u32 = 26;
-/// FORGET, INTERRUPT and BATCH_FORGET.
-const UNANSWERED: [u32; 3] = [2, 36, 42];
-/// ASYNC_READ, BIG_WRITES, ASYNC_DIO and MAX_PAGES. ASYNC_DIO lets the loop device's reads overlap.
-const INIT_FLAGS: u32 = 1 | 1 << 5 | 1 << 15 | 1 << 22;
-const REQUEST_HEAD_BYTES: usize = 40;
-const TRANSFER_HEAD_BYTES: usize = 40;
+/// The inode of the only file, which is also its name.
+const INODE: u64 = fuse::ROOT + 1;
 
 /// The fields are dropped in this order.
 pub(crate) struct SlowDisk {
     _file_system: Cleanup,
-    _device_file: Cleanup,
+    _device_folder: Cleanup,
     _folder: TempDir,
     device: Arc<Device>,
 }
 
 struct Device {
-    fuse: File,
+    fuse: Fuse,
     image: File,
     delay_micros: AtomicU64,
     /// The time from the arrival to the answer, summed over all reads.
@@ -60,24 +46,17 @@ impl SlowDisk {
     /// Mounts a copy of `folder` over it. Reads are not delayed yet. The error says why this
     /// machine cannot.
     pub(crate) fn over(folder: &Path) -> Result<SlowDisk, String> {
-        let open = |path: &Path| File::options().read(true).write(true).open(path);
-        let fuse = open(Path::new("/dev/fuse")).map_err(|error| format!("/dev/fuse: {error}"))?;
         let own = tempfile::tempdir().expect("a temporary folder");
         let image_path = own.path().join("image");
-        let device_path = own.path().join("device");
+        let devices = own.path().join("devices");
         let image = File::create_new(&image_path).expect("the folder is writable");
         image
             .set_len(files::data_bytes(folder) as u64 * 9 / 8 + SPARE_BYTES)
             .expect("a sparse file");
-        File::create_new(&device_path).expect("the folder is writable");
+        std::fs::create_dir(&devices).expect("the folder is writable");
 
-        let options = "fd=0,rootmode=100000,user_id=0,group_id=0";
-        let input = Stdio::from(fuse.try_clone().expect("a file descriptor"));
-        run(Command::new("mount")
-            .args(["-i", "-t", "fuse", "-o", options, "slow"])
-            .arg(&device_path)
-            .stdin(input))?;
-        let device_file = Cleanup::of(r#"umount --no-canonicalize --lazy "$1""#, &device_path);
+        let fuse = Fuse::mount(&devices).map_err(|error| format!("FUSE: {error}"))?;
+        let device_folder = Cleanup::of(r#"umount --no-canonicalize --lazy "$1""#, &devices);
         let (delay_micros, reading_micros) = Default::default();
         let device = Arc::new(Device {
             fuse,
@@ -91,6 +70,7 @@ impl SlowDisk {
             .args(["-q", "-b", "4096", "-d"])
             .arg(folder)
             .arg(&image_path))?;
+        let device_path = devices.join(INODE.to_string());
         let attach = ["--find", "--show", "--direct-io=on", "--sector-size=4096"];
         let loop_device = run(Command::new("losetup").args(attach).arg(&device_path))?;
         // A device that is in use is detached when its file system is unmounted.
@@ -101,7 +81,7 @@ impl SlowDisk {
         let file_system = Cleanup::of(r#"umount "$1""#, folder);
         Ok(SlowDisk {
             _file_system: file_system,
-            _device_file: device_file,
+            _device_folder: device_folder,
             _folder: own,
             device,
         })
@@ -132,83 +112,37 @@ impl Device {
         let taking = Arc::clone(device);
         let answering = Arc::clone(device);
         std::thread::spawn(move || {
-            let mut request = vec![0; 2 * TRANSFER_BYTES_MAX as usize];
-            loop {
-                match (&taking.fuse).read(&mut request) {
-                    Ok(bytes) => taking.take(&request[..bytes], &reads),
-                    Err(error)
-                        if matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::NotFound) => {
-                    }
-                    Err(_) => return,
-                }
-            }
+            taking
+                .fuse
+                .serve(|id, _, operation| taking.take(id, operation, &reads))
         });
         std::thread::spawn(move || waiting.iter().for_each(|read| answering.finish(&read)));
     }
 
-    fn take(&self, request: &[u8], reads: &mpsc::Sender<DelayedRead>) {
-        let code = u32::from_ne_bytes(field(request, 4));
-        let id = u64::from_ne_bytes(field(request, 8));
-        let body = &request[REQUEST_HEAD_BYTES..];
-        let transfer = || {
-            (
-                u64::from_ne_bytes(field(body, 8)),
-                u32::from_ne_bytes(field(body, 16)),
-            )
-        };
-        match code {
-            INIT => {
-                let pages = (TRANSFER_BYTES_MAX / 4096) as u16;
-                let version = [7, 31, 0, INIT_FLAGS].map(u32::to_ne_bytes).concat();
-                let in_flight = [IN_FLIGHT_MAX; 2].map(u16::to_ne_bytes).concat();
-                let longest = [TRANSFER_BYTES_MAX, 1].map(u32::to_ne_bytes).concat();
-                self.answer(
-                    id,
-                    0,
-                    &[
-                        &version[..],
-                        &in_flight,
-                        &longest,
-                        &pages.to_ne_bytes(),
-                        &[0; 34],
-                    ]
-                    .concat(),
-                );
-            }
-            GETATTR => {
-                let bytes = self.image.metadata().expect("the image exists").len();
-                // How long the answer is valid, then the inode, its size, blocks and times; then
-                // its mode and links.
-                let wide = [3600, 0, 1, bytes, bytes / 512, 0, 0, 0]
-                    .map(u64::to_ne_bytes)
-                    .concat();
-                let narrow = [0, 0, 0, 0o100_600, 1, 0, 0, 0, 4096, 0]
-                    .map(u32::to_ne_bytes)
-                    .concat();
-                self.answer(id, 0, &[wide, narrow].concat());
-            }
-            OPEN => self.answer(id, 0, &[0; 16]),
-            READ => {
-                let (offset, bytes) = transfer();
+    fn take(&self, id: u64, operation: Operation<'_>, reads: &mpsc::Sender<DelayedRead>) {
+        let image_bytes = || self.image.metadata().expect("the image exists").len() as usize;
+        let answer = match operation {
+            Operation::Lookup => fuse::entry(INODE, image_bytes()),
+            Operation::Attributes => fuse::attributes(INODE, image_bytes()),
+            Operation::Read { offset, length } => {
                 let read = DelayedRead {
                     id,
-                    offset,
-                    bytes: bytes as usize,
+                    offset: offset as u64,
+                    bytes: length,
                     arrived: Instant::now(),
                 };
-                reads.send(read).expect("the other thread runs");
+                return reads.send(read).expect("the other thread runs");
             }
-            WRITE => {
-                let (offset, bytes) = transfer();
+            Operation::Write { offset, data } => {
                 self.image
-                    .write_all_at(&body[TRANSFER_HEAD_BYTES..], offset)
+                    .write_all_at(data, offset as u64)
                     .expect("the image is writable");
-                self.answer(id, 0, &[bytes, 0].map(u32::to_ne_bytes).concat());
+                fuse::written(data.len())
             }
-            _ if UNANSWERED.contains(&code) => {}
-            // The kernel then does without the call. That includes syncs.
-            _ => self.answer(id, rustix::io::Errno::NOSYS.raw_os_error(), &[]),
-        }
+            // Nothing here has to outlast a power cut.
+            Operation::Sync => Vec::new(),
+        };
+        self.fuse.reply(id, Ok(&answer));
     }
 
     fn finish(&self, read: &DelayedRead) {
@@ -220,26 +154,8 @@ impl Device {
         std::thread::sleep(delay.saturating_sub(read.arrived.elapsed()));
         self.reading_micros
             .fetch_add(read.arrived.elapsed().as_micros() as u64, Relaxed);
-        self.answer(read.id, 0, &data);
+        self.fuse.reply(read.id, Ok(&data));
     }
-
-    fn answer(&self, id: u64, error: i32, data: &[u8]) {
-        let length = 16 + data.len() as u32;
-        let head = [
-            &length.to_ne_bytes()[..],
-            &(-error).to_ne_bytes(),
-            &id.to_ne_bytes(),
-        ]
-        .concat();
-        // The kernel may have given the request up.
-        _ = (&self.fuse).write_vectored(&[IoSlice::new(&head), IoSlice::new(data)]);
-    }
-}
-
-fn field<const BYTES: usize>(message: &[u8], at: usize) -> [u8; BYTES] {
-    *message[at..]
-        .first_chunk()
-        .expect("the kernel sends whole messages")
 }
 
 /// What a command prints, or the first line of its error.

@@ -18,6 +18,7 @@ mod config;
 mod connection;
 pub mod events;
 pub mod flood;
+pub mod fuse;
 mod garage;
 pub mod home;
 mod k2v;

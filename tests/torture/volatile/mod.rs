@@ -9,7 +9,6 @@
 //! later can reach it.
 
 mod device;
-mod fuse;
 pub(crate) mod server;
 
 use server::Order;

@@ -6,7 +6,6 @@
 //! test or the next one unmounts them.
 
 use super::device::Device;
-use super::fuse::{self, Fuse, Operation};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -17,6 +16,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use troupe_harness::fuse::{self, Fuse, Operation};
 
 /// A stall ends after this long without an order, so that a test that hangs does not hold up the
 /// machine's `sync`.
@@ -65,7 +65,7 @@ pub(crate) fn run() {
         std::process::exit(1);
     }));
     let files = PathBuf::from(crate::set("DEVICES").expect("the test names a folder"));
-    let fuse = Arc::new(Fuse::mount(&files));
+    let fuse = Arc::new(Fuse::mount(&files).expect("FUSE is available"));
     let server = Arc::new(Mutex::new(Server {
         fuse: Arc::clone(&fuse),
         devices: BTreeMap::new(),

@@ -1,5 +1,5 @@
 //! The few requests of FUSE 7.31 (`fuse(4)`) that a loop device needs: one folder, with files that
-//! are named by their inodes.
+//! are named by their inodes. The disks that lose power, and the benchmark's slow disk, are such files.
 //!
 //! ```text
 //! request:  length u32 ‖ opcode u32 ‖ id u64 ‖ inode u64 ‖ …[16] ‖ arguments       integers as the machine has them
@@ -8,22 +8,25 @@
 
 use rustix::io::Errno;
 use std::fs::File;
-use std::io::{IoSlice, Read, Write};
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::path::Path;
 use std::process::Command;
 
 /// The inode of the folder.
-pub(super) const ROOT: u64 = 1;
+pub const ROOT: u64 = 1;
 
-const WRITE_BYTES_MAX: u32 = 1 << 20;
+/// The longest read or write.
+const TRANSFER_BYTES_MAX: u32 = 1 << 20;
+/// More requests in flight than a loop device makes.
+const IN_FLIGHT_MAX: u16 = 1024;
 const HEADER_BYTES: usize = 40;
 
 /// A mounted file system. When the process ends, the kernel fails all its requests.
-pub(super) struct Fuse(File);
+pub struct Fuse(File);
 
 /// What the kernel asks of a file.
 #[derive(Clone, Copy)]
-pub(super) enum Operation<'a> {
+pub enum Operation<'a> {
     /// Answered with [`entry`].
     Lookup,
     /// Answered with [`attributes`].
@@ -37,27 +40,31 @@ pub(super) enum Operation<'a> {
 }
 
 impl Fuse {
-    pub(super) fn mount(folder: &Path) -> Fuse {
-        let file = File::options()
-            .read(true)
-            .write(true)
-            .open("/dev/fuse")
-            .expect("FUSE is available");
+    /// Mounts an empty file system on `folder`. Its requests wait until [`Fuse::serve`] runs.
+    ///
+    /// # Errors
+    /// This machine has no FUSE, or this user may not mount.
+    pub fn mount(folder: &Path) -> io::Result<Fuse> {
+        let file = File::options().read(true).write(true).open("/dev/fuse")?;
         let arguments =
             "--internal-only --no-mtab -t fuse -o fd=0,rootmode=40000,user_id=0,group_id=0 devices";
-        let input = file.try_clone().expect("a free descriptor");
-        super::run(
-            Command::new("mount")
-                .args(arguments.split(' '))
-                .arg(folder)
-                .stdin(input),
-        );
-        Fuse(file)
+        let output = Command::new("mount")
+            .args(arguments.split(' '))
+            .arg(folder)
+            .stdin(file.try_clone()?)
+            .output()?;
+        if !output.status.success() {
+            let message = String::from_utf8_lossy(&output.stderr);
+            return Err(io::Error::other(
+                message.lines().next().unwrap_or("`mount` failed"),
+            ));
+        }
+        Ok(Fuse(file))
     }
 
     /// Passes the id, inode and operation of each request to `handle`, until the file system is
     /// unmounted.
-    pub(super) fn serve(&self, handle: impl Fn(u64, u64, Operation<'_>)) {
+    pub fn serve(&self, handle: impl Fn(u64, u64, Operation<'_>)) {
         const LOOKUP: u32 = 1;
         const FORGET: u32 = 2;
         const GETATTR: u32 = 3;
@@ -69,9 +76,18 @@ impl Fuse {
         const INIT: u32 = 26;
         const BATCH_FORGET: u32 = 42;
         const DIRECT_IO: u32 = 1;
-        const BIG_WRITES: u32 = 1 << 5;
-        let mut buffer = vec![0; 2 * WRITE_BYTES_MAX as usize];
-        while let Ok(length) = (&self.0).read(&mut buffer) {
+        let mut buffer = vec![0; 2 * TRANSFER_BYTES_MAX as usize];
+        loop {
+            let length = match (&self.0).read(&mut buffer) {
+                Ok(length) => length,
+                // A signal has come, or the kernel has given a request up.
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::NotFound) =>
+                {
+                    continue;
+                }
+                Err(_) => return,
+            };
             let u32_at =
                 |at: usize| u32::from_ne_bytes(*buffer[at..].first_chunk().expect("a long buffer"));
             let u64_at =
@@ -83,14 +99,7 @@ impl Fuse {
             let offset = u64_at(HEADER_BYTES + 8) as usize;
             let length = u32_at(HEADER_BYTES + 16) as usize;
             match u32_at(4) {
-                INIT => self.reply(
-                    id,
-                    Ok(&fields(
-                        &[],
-                        &[7, 31, 0, BIG_WRITES, 0, WRITE_BYTES_MAX],
-                        64,
-                    )),
-                ),
+                INIT => self.reply(id, Ok(&capabilities())),
                 OPEN => self.reply(id, Ok(&fields(&[0], &[DIRECT_IO], 16))),
                 STATFS => self.reply(id, Ok(&fields(&[0; 5], &[4096], 80))),
                 LOOKUP => match String::from_utf8_lossy(arguments)
@@ -118,7 +127,8 @@ impl Fuse {
         }
     }
 
-    pub(super) fn reply(&self, id: u64, result: Result<&[u8], Errno>) {
+    /// Answers a request. Any thread may do so, and in any order.
+    pub fn reply(&self, id: u64, result: Result<&[u8], Errno>) {
         let data = result.unwrap_or_default();
         let error = result.err().map_or(0, |error| -error.raw_os_error());
         let length = 16 + data.len() as u32;
@@ -133,18 +143,36 @@ impl Fuse {
     }
 }
 
+/// `fuse_init_out`
+fn capabilities() -> Vec<u8> {
+    const ASYNC_READ: u32 = 1;
+    const BIG_WRITES: u32 = 1 << 5;
+    /// Lets the reads of a loop device with direct I/O overlap.
+    const ASYNC_DIO: u32 = 1 << 15;
+    const MAX_PAGES: u32 = 1 << 22;
+    let flags = ASYNC_READ | BIG_WRITES | ASYNC_DIO | MAX_PAGES;
+    let pages_max = (TRANSFER_BYTES_MAX / 4096) as u16;
+
+    let mut structure = fields(&[], &[7, 31, 0, flags], 16);
+    structure.extend([IN_FLIGHT_MAX; 2].map(u16::to_ne_bytes).concat());
+    structure.extend(fields(&[], &[TRANSFER_BYTES_MAX], 8));
+    structure.extend(pages_max.to_ne_bytes());
+    structure.resize(64, 0);
+    structure
+}
+
 /// `fuse_entry_out`
-pub(super) fn entry(inode: u64, bytes: usize) -> Vec<u8> {
+pub fn entry(inode: u64, bytes: usize) -> Vec<u8> {
     [fields(&[inode], &[], 40), stat(inode, bytes)].concat()
 }
 
 /// `fuse_attr_out`
-pub(super) fn attributes(inode: u64, bytes: usize) -> Vec<u8> {
+pub fn attributes(inode: u64, bytes: usize) -> Vec<u8> {
     [vec![0; 16], stat(inode, bytes)].concat()
 }
 
 /// `fuse_write_out`
-pub(super) fn written(bytes: usize) -> Vec<u8> {
+pub fn written(bytes: usize) -> Vec<u8> {
     fields(&[], &[bytes as u32], 8)
 }
 
