@@ -2,7 +2,7 @@ use super::*;
 use crate::{Link, PingCount};
 use proptest::prelude::*;
 use troupe_base::account::Account;
-use troupe_base::format::FormatRange;
+use troupe_base::format::{FormatRange, FormatVersion};
 use troupe_base::limits::PIECE_BYTES_MAX;
 use troupe_base::request_context::CorrelationId;
 
