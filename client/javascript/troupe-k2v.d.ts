@@ -356,7 +356,8 @@ export class Bucket {
   revoke(options: CallOptions & { subject: string }): Promise<void>
   /**
    * Deletes all partitions whose keys begin with `prefix`, which must not be empty, and returns how
-   * many items it found. It needs permission to read and to write them.
+   * many items it found. It needs permission to read and to write them. Credentials for a part of
+   * the prefix see and delete only that part.
    *
    * Revoke their writers first. To catch the writes that are still under way, it makes a further
    * pass after a second, and ends only when such a pass finds nothing. A write that is stalled for

@@ -148,6 +148,7 @@ fn the_commands_that_errors_suggest_import_the_file() {
 #[test]
 fn a_second_attempt_does_not_collide_with_the_records_of_the_first() {
     let (program, _home) = at_home("second-attempt");
+    program.ok("set i-2 other data");
     // The file, the options, which suggestion is taken, and the partition with its table after it.
     for (file, options, choice, partition, table) in [
         (
@@ -205,6 +206,20 @@ fn a_second_attempt_does_not_collide_with_the_records_of_the_first() {
             0,
             "h",
             "_id\n1\n\"{\"\"$oid\"\":2}\"\n",
+        ),
+        (
+            r"id\néé\n\366",
+            "--pk i --sk-row-number",
+            0,
+            "i-3",
+            "id\nÃ©Ã©\nö\n",
+        ),
+        (
+            r"id\n\366",
+            "--pk j --sk-row-number --encoding utf-8",
+            0,
+            "j",
+            "id\nö\n",
         ),
     ] {
         let first = program.shell(&format!("printf '{file}' >in; k2v-cli import in {options}"));

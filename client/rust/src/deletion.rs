@@ -11,7 +11,8 @@ use futures_util::TryStreamExt;
 
 impl Bucket {
     /// Deletes all partitions whose keys begin with `prefix`, and returns how many items it found.
-    /// It needs permission to read and to write them.
+    /// It needs permission to read and to write them. Credentials for a part of the prefix see and
+    /// delete only that part.
     ///
     /// [Revoke](Self::revoke) their writers first. To catch the writes that are still under way, it
     /// makes a further pass after [a pause](DELETION_PAUSE), and ends only when such a pass finds

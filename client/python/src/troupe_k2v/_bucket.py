@@ -211,9 +211,11 @@ def partitions(
 def delete_partitions(self: BaseBucket, prefix: str) -> Steps[int]:
     """Deletes all partitions whose keys begin with `prefix`, which must not be empty. Returns how many items it found.
 
-    It needs permission to read and to write them. Revoke their writers first. To catch the writes that are still under
-    way, it makes a further pass after a second, and ends only when such a pass finds nothing. A write that is stalled
-    for longer can still arrive. If the tenth pass finds items, it raises `Conflict` with the code `StillWritten`.
+    It needs permission to read and to write them. Credentials for a part of the prefix see and delete only that part.
+
+    Revoke their writers first. To catch the writes that are still under way, it makes a further pass after a second,
+    and ends only when such a pass finds nothing. A write that is stalled for longer can still arrive. If the tenth
+    pass finds items, it raises `Conflict` with the code `StillWritten`.
 
     After any error a part may be deleted. Call it again then.
     """

@@ -6,11 +6,17 @@ use crate::output::quoted;
 use crate::records::{Fault, RecordFormat, TextEncoding};
 use clap::ValueEnum;
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use futures_util::{StreamExt, TryStreamExt};
+use k2v_client::Bucket;
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::path::Path;
 
 /// For how many arrays of a JSON object a command is shown.
 const ARRAYS_LISTED_MAX: usize = 5;
+
+/// How many existing partitions a suggested name is compared with.
+const PARTITIONS_COMPARED_MAX: usize = 10_000;
 
 const JQ_ROUNDS: &str = "Before version 1.7, jq rounds numbers of more than 15 digits.";
 
@@ -32,6 +38,8 @@ pub(super) struct Advice {
     encoding: TextEncoding,
     /// The commands through which the file is piped.
     filters: Vec<String>,
+    /// Existing partitions, which no command may suggest as a place apart.
+    taken: BTreeSet<String>,
 }
 
 impl Advice {
@@ -41,11 +49,21 @@ impl Advice {
             connection,
             encoding: TextEncoding::Assumed,
             filters: Vec::new(),
+            taken: BTreeSet::new(),
         }
     }
 
     pub(super) fn with_encoding(self, encoding: TextEncoding) -> Self {
         Self { encoding, ..self }
+    }
+
+    /// Learns which of the names that a command might suggest for another partition are in use.
+    pub(super) async fn avoid_partitions_of(&mut self, bucket: &Bucket) {
+        let similar = bucket.partitions().prefix(format!("{}-", self.partition()));
+        let names = similar.map_ok(|partition| partition.partition_key);
+        let taken = names.take(PARTITIONS_COMPARED_MAX).try_collect().await;
+        // A failure of this listing must not hide the fault of the file.
+        self.taken = taken.unwrap_or_default();
     }
 
     /// The commands that avoid a fault, if there are any.
@@ -140,7 +158,7 @@ impl Advice {
             ));
         };
         let apart = self.changed(|import| {
-            import.records.pk = Some(format!("{partition}-2"));
+            import.records.pk = Some(self.unused(partition));
             // Repeated keys still need a merge, but nothing may overwrite another partition.
             import.existing.take_if(|how| *how == Existing::Replace);
         });
@@ -155,6 +173,8 @@ impl Advice {
             TextEncoding::Apparent => {
                 "Most of it is UTF-8, which another encoding would garble. If that is only chance,"
             }
+            TextEncoding::Known(_) if self.import.encoding.is_some() => "If --encoding is wrong,",
+            // A byte order mark leaves no doubt.
             TextEncoding::Known(_) => return None,
         };
         let purpose = format!(
@@ -244,7 +264,10 @@ impl Advice {
         }
 
         // In the same partition, the records so far would be there twice.
-        let partition = format!("{}-rows", self.partition());
+        let mut partition = format!("{}-rows", self.partition());
+        if self.taken.contains(&partition) {
+            partition = self.unused(&partition);
+        }
         numbered
             .changed(|import| import.records.pk = Some(partition))
             .offer("To number the records instead, apart from those that are imported already")
@@ -256,6 +279,15 @@ impl Advice {
         let stem = Path::new(path).file_stem().filter(|_| path != "-");
         let stem = stem.map_or("records".into(), OsStr::to_string_lossy);
         self.import.records.pk.clone().unwrap_or(stem.into_owned())
+    }
+
+    /// The first of `NAME-2`, `NAME-3` and so on that is not taken.
+    fn unused(&self, name: &str) -> String {
+        let mut number = 2;
+        while self.taken.contains(&format!("{name}-{number}")) {
+            number += 1;
+        }
+        format!("{name}-{number}")
     }
 
     fn changed(&self, change: impl FnOnce(&mut Import)) -> Self {

@@ -233,6 +233,7 @@ impl Run<'_> {
                 Err(ReadError::Invalid(place, fault)) => self.reject(place, fault).await?,
                 Err(error) => {
                     self.apply().await?;
+                    self.advice.avoid_partitions_of(&self.bucket).await;
                     let failure = self.import.unreadable(error, &self.advice, self.imported());
                     let next_step = failure.hint();
                     let next_step = next_step
@@ -247,6 +248,9 @@ impl Run<'_> {
     /// Skips an invalid line, or ends the import after the lines before it.
     async fn reject(&mut self, place: Place, fault: Fault) -> Result<(), Failure> {
         let message = format!("{place} {fault}");
+        if self.skipped.first_fault.is_none() {
+            self.advice.avoid_partitions_of(&self.bucket).await;
+        }
         if self.import.skip_errors {
             self.skipped.first_fault.get_or_insert(fault);
             return self.skip(place, &message);
