@@ -202,6 +202,26 @@ class Members(unittest.TestCase):
         members = self.ann.call("account")["groups"][self.home]["members"]
         self.assertEqual(members[self.bob.id], {"name": "", "role": "former"})
 
+    def test_a_member_who_joins_during_the_deletion_of_their_account_can_be_removed(self) -> None:
+        def join_again(_prefix: str) -> None:
+            backend.join(self.bob.id, "Bob", backend.invite(self.ann.id, self.home, "writer")["code"])
+
+        with mock.patch.object(Bucket, "delete_partitions", side_effect=join_again):
+            self.bob.call("delete_account")
+        self.assertEqual(backend.role_of(self.bob.id, self.home), "writer")
+
+        self.ann.call("remove", group=self.home, member=self.bob.id)
+        self.assertEqual(User(self.bob.sub).status("credentials", group=self.home, purpose="read"), 403)
+
+    def test_a_request_that_a_sign_out_overtakes_gets_no_credentials(self) -> None:
+        def sign_out(user: str, _group: str) -> str:
+            for key in backend.access.keys(prefix=f"session/{user}/"):
+                backend.end_session(key)
+            return "writer"
+
+        with mock.patch.object(backend, "role_of", side_effect=sign_out):
+            self.assertEqual(self.bob.status("credentials", group=self.home, purpose="read"), 401)
+
     def test_a_member_with_any_sub_can_be_removed(self) -> None:
         for sub in ("x" * 300, "é/" * 100, "line\nbreak"):
             member = User(sub)
