@@ -62,8 +62,8 @@ pub enum BackupError {
     OtherCluster(String),
     #[error(
         "the backups in {0} are encrypted to another key, which would not open this one: give \
-         their recipient and its authentication key. To change the key on purpose, run \
-         `troupe backup create --new-key` once with the new one"
+         their recipient and its authentication key. If the key has been changed, the one given here is the retired one, \
+         and must not be used again. Only to begin a change, run `troupe backup create --new-key` once with the new one"
     )]
     OtherKey(String),
     #[error(
@@ -97,8 +97,8 @@ pub enum BackupError {
     )]
     Recipient,
     #[error(
-        "a recipient needs its authentication key, which `troupe backup auth-key --identity FILE` derives from its \
-         private key"
+        "a recipient needs its authentication key, and that is missing, mistyped or made for another recipient: \
+         `troupe backup auth-key --identity FILE` derives it from the private key"
     )]
     AuthKey,
     #[error("{} holds no private key of age: {reason}", .path.display())]

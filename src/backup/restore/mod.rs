@@ -343,6 +343,7 @@ impl<'a> Restore<'a> {
             let target = Target::find(
                 &self.present,
                 source,
+                options.bucket.as_deref(),
                 options.into.as_ref().map(Alias::as_str),
             )?;
             self.check_no_other_partitions(&target).await?;

@@ -30,9 +30,11 @@ pub(super) enum TargetState {
 }
 
 impl Target {
+    /// `given` is the name or the id by which the operator has chosen `source`.
     pub(super) fn find(
         present: &Catalog,
         source: &BucketEntry,
+        given: Option<&str>,
         into: Option<&str>,
     ) -> Result<Target, BackupError> {
         let settings = into.map_or_else(
@@ -49,6 +51,19 @@ impl Target {
         let original = present.bucket(source.id).filter(|_| into.is_none());
         if let Some((name, _)) = into.zip(named) {
             return Err(BackupError::NameTaken(name.to_owned()));
+        }
+
+        // An id means one bucket, or what a restore has made in its place, but no namesake.
+        let is_given_by_id = given.is_some_and(|given| {
+            given.parse().ok() == Some(source.id)
+                && !source.aliases.iter().any(|name| name == given)
+        });
+        if is_given_by_id && named.is_some_and(|named| target.ids().all(|id| id != named.id)) {
+            return Err(BackupError::Refused(format!(
+                "the name `{0}` of this bucket now belongs to another one: restore it beside that with --into, \
+                 or into it with `--bucket {0}`",
+                source.name()
+            )));
         }
 
         let is_unfinished =

@@ -626,6 +626,26 @@ async fn a_copy_gets_its_name_and_no_access_and_replaces_no_bucket() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_bucket_that_is_given_by_its_id_is_not_written_into_a_namesake() {
+    let (world, time) = backed_up(original()).await;
+    let by_id = options(Some(&BUCKET.to_string()), time);
+    let named_alike = |id| Destination::same_cluster(changed(|it| it.buckets[0].id = id));
+
+    let refused = named_alike(BucketId([0xee; 32]))
+        .restore(&world, &by_id)
+        .await;
+    let message = refused.err().unwrap().to_string();
+    assert!(message.contains("now belongs to another one"), "{message}");
+
+    let successor = original().buckets[0].successors().next().unwrap();
+    let asked = named_alike(successor)
+        .restore(&world, &by_id)
+        .await
+        .unwrap();
+    assert_eq!(asked.writes, [(successor, RestoreMode::Missing)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_deleted_bucket_returns_under_a_new_id_with_the_grants_that_it_had_last() {
     let (world, time) = backed_up(changed(|it| it.buckets[0].is_imported = true)).await;
     let id = original().buckets[0].successors().next().unwrap();

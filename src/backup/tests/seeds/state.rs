@@ -244,6 +244,11 @@ impl Restoration<'_> {
         let name = settings.names.get(&given).or(settings.names.first());
         let name = name.cloned().unwrap_or_else(|| source.to_string());
         let existing = present.named(&name).or(present.named(&source.to_string()));
+        let mut successors = BucketEntry::new(source, name.clone()).successors();
+        let is_namesake = existing.is_some_and(|id| id != source && successors.all(|it| it != id));
+        if is_namesake && given == source.to_string() {
+            return Err("now belongs to another one");
+        }
         if existing.is_some_and(|id| present.buckets[&id].is_imported) && !settings.is_imported {
             return Err("Garage manages");
         }
