@@ -28,7 +28,8 @@ export function expiring(operation, seconds) {
 
 /**
  * Returns a result for each operation, from as many requests as it takes. Of several for one key,
- * the last counts.
+ * the last counts. If the answer to a part that is too large gets lost, the part is not split,
+ * and the outcome is unknown.
  */
 export async function applyAll(partition, operations) {
   const distinct = new Map(operations.map((operation) => [operation.sortKey, operation]))

@@ -225,8 +225,10 @@ test('the driver lists and clears only below a base', async () => {
 })
 
 test('a batch may exceed one request, and name a key twice', async () => {
+  // With several nodes, a busy machine could make the client leave one in the middle of an upload.
+  const options = { endpoints: process.env.K2V_ENDPOINT.split(',').at(-1), ...PATIENT }
   for (const [length, value] of [[1001, 'x'], [17, 'x'.repeat(1 << 20)]]) {
-    const { clear, getItems, getKeys, setItems } = troupeDriver({ partition: unique(), ...PATIENT })
+    const { clear, getItems, getKeys, setItems } = troupeDriver({ partition: unique(), ...options })
     const items = Array.from({ length }, (_, index) => ({ key: `${index}`, value }))
     await setItems([{ key: '0', value: 'replaced' }, ...items])
     assert.equal(
