@@ -114,7 +114,7 @@ impl Device {
         std::thread::spawn(move || {
             taking
                 .fuse
-                .serve(|id, _, operation| taking.take(id, operation, &reads))
+                .serve(|id, _, operation| taking.take(id, operation, &reads));
         });
         std::thread::spawn(move || waiting.iter().for_each(|read| answering.finish(&read)));
     }

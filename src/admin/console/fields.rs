@@ -83,10 +83,7 @@ impl Fields {
     /// The field `expires`: a date, or a time from now. `None` means never.
     pub(super) fn expiry(&self) -> Result<Option<Timestamp>, CallFailure> {
         let from_now = |text: &str| {
-            let span = text
-                .parse::<Span>()
-                .ok()
-                .filter(|span| span.is_positive())?;
+            let span = text.parse::<Span>().ok().filter(Span::is_positive)?;
             let now = Timestamp::from_millisecond(i64::try_from(cluster_now().0).ok()?).ok()?;
             Some(
                 now.to_zoned_datetime(TimeZone::UTC)

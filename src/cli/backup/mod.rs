@@ -386,7 +386,7 @@ impl RestoreArgs {
 }
 
 fn parse_span(text: &str) -> Result<Duration, &'static str> {
-    let span = text.parse::<Span>().ok().filter(|span| span.is_positive());
+    let span = text.parse::<Span>().ok().filter(Span::is_positive);
     let duration = span.and_then(|span| {
         span.negate()
             .to_duration(&Timestamp::now().to_zoned_datetime(TimeZone::UTC))

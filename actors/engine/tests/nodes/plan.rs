@@ -322,7 +322,7 @@ impl Plan {
             unlucky,
             condition,
             workloads: some_of(scenario.workloads().to_vec(), workload_count, random),
-            followed: *random.pick::<&[&str]>(&[&[NOTES], &[SESSIONS], &PARTITIONS, &PARTITIONS]),
+            followed: random.pick::<&[&str]>(&[&[NOTES], &[SESSIONS], &PARTITIONS, &PARTITIONS]),
             is_busy: false,
             limits: TinyLimits::default(),
             tombstone_delay_ms: *random.pick(&[short_delay_ms, TOMBSTONE_DELAY_MS_DEFAULT]),

@@ -195,7 +195,7 @@ async fn the_client_names_each_bucket_itself() {
         .insert_item(BUCKET, "p", "s", String::from("v"), None)
         .await
         .unwrap();
-    let item = client.read_item(BUCKET.to_owned(), "p", "s").await.unwrap();
+    let item = client.read_item(BUCKET, "p", "s").await.unwrap();
     assert_eq!(item.values, ["v".into()]);
     assert!(matches!(
         client.read_item("other", "p", "s").await,

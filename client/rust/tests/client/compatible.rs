@@ -249,6 +249,7 @@ fn tokens_and_values_convert_and_serialise() {
 
 #[cfg(feature = "compat-hyper")]
 #[tokio::test]
+#[expect(deprecated, reason = "programs for Garage's client make this call")]
 async fn a_program_can_take_its_connector_from_the_re_exports() {
     use k2v_client::hyper_util::client::legacy::connect::HttpConnector;
     let _ = k2v_client::hyper_rustls::HttpsConnectorBuilder::new().with_native_roots();

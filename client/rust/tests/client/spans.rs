@@ -47,7 +47,7 @@ impl Subscriber for Recorder {
     fn event(&self, event: &Event<'_>) {
         let is_in_span = self.0.lock().unwrap().depth > 0;
         self.note(if is_in_span { "inside" } else { "outside" }, |visitor| {
-            event.record(visitor)
+            event.record(visitor);
         });
     }
 
