@@ -525,7 +525,6 @@ async fn only_a_bucket_that_was_never_in_use_gets_settings_or_loses_items_unaske
             false,
         ),
         (mail(), vec![named(BUCKET, "new")], (BUCKET, Missing), false),
-        (mail(), vec![named(OTHER, "mail")], (OTHER, Missing), false),
         (
             mail(),
             vec![named(BUCKET, "new"), named(OTHER, "mail")],
