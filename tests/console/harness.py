@@ -11,9 +11,13 @@ import pathlib
 import re
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.parse
+
+sys.path.append(str(pathlib.Path(__file__).parents[1] / "clients/python_js"))
+from launcher import configure, launch
 
 PROGRAM = os.environ["TROUPE_TEST_PROGRAM"]
 TIMEOUT_S = 90
@@ -22,8 +26,6 @@ TIMEOUT_S = 90
 HOSTILE_KEYS = ["<img src=x onerror=alert(1)>", "مرحبا بالعالم", "invoice\u202efdp.exe", "a\r\nb\0\x1b[31m", " padded ", "..", "'\"$(x)&=#%41+"]
 HOSTILE_VALUE = b"</pre></textarea><script>alert(1)</script>"
 HOSTILE_FIELDS = ["<img src=x onerror=alert(1)>", '"><script>alert(1)</script>', "__proto__", "constructor", "a\u202eb", "", " Size", "a\0\n"]
-# Neither the systemd unit nor the image gives a node root's capabilities.
-UNPRIVILEGED = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.geteuid() == 0 else []
 
 
 def until(condition, what):
@@ -72,15 +74,9 @@ class Node:
         if is_dev:
             arguments = ["dev", "--dir", folder.name, "--k2v-addr", anywhere, "--admin-addr", anywhere, "--rpc-addr", anywhere]
         else:
-            self.config.touch(0o600)
-            self.config.write_text(
-                f'metadata_dir = "{folder.name}"\nreplication_factor = 3\nrpc_bind_addr = "{anywhere}"\nrpc_secret = "{"5e" * 32}"\n'
-                f'[k2v_api]\napi_bind_addr = "{anywhere}"\n[admin]\napi_bind_addr = "{anywhere}"\n'
-            )
+            configure(self.config, self.folder, replicas=3, more=f'admin.api_bind_addr = "{anywhere}"')
             arguments = ["-c", self.config, "server"]
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen([*UNPRIVILEGED, PROGRAM, *arguments], stdout=log, stderr=log, env=os.environ | variables)
-        cleanup(self.kill)
+        self.process = launch([PROGRAM, *arguments], self.log, os.environ | variables, cleanup)
         self.k2v_origin, self.rpc_addr = self.logged(r"K2V API on (\S+), RPC on (\S+)").groups()
         self.origin = self.admin("CreateConsoleLink", {})["origin"]
         self.id = next(iter(self.admin("GetNodeInfo")["success"]))
