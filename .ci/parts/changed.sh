@@ -17,7 +17,7 @@ parts_for() { # FILE
         *Cargo.toml | Cargo.lock | deny.toml) echo licences one_build ;;&
         actors/engine/tests/nodes/*) echo seeds ;;&
         src/admin/* | src/backup/* | src/cli/* | src/garage/* | src/node/* | tests/cluster/*) echo cluster ;;&
-        src/admin/console/* | tests/console/*) echo console ;;&
+        src/admin/console/* | tests/console/* | tests/clients/python_js/launcher.py) echo console ;;&
         src/gateway/http/sigv4/* | tests/clients/signers/* | docs/how-to/clients.md) echo signers ;;&
         src/gateway/http/* | docs/k2v-openapi.json | tests/clients/openapi/*) echo openapi ;;&
         client/rust/* | client/cli/* | client/copy/* | tests/rust_client/* | tests/vectors/*) echo rust_client ;;&
@@ -26,7 +26,7 @@ parts_for() { # FILE
         tests/support/harness/* | tests/support/intruder/*) echo cluster rust_client slow_tests ;;&
         tests/support/kit/* | tests/support/engines/*) echo seeds slow_tests ;;&
         tests/support/features/*) echo one_build ;;&
-        tests/clients/python_js/proxy.py) echo rust_client ;;&
+        tests/clients/python_js/proxy.py | tests/clients/python_js/cluster.py | tests/clients/python_js/behaviours/*) echo rust_client ;;&
         tests/clients/python_js/scripted/*) echo slow_tests ;;&
         deploy/* | tests/deploy/*) echo deployment metrics ;;&
         src/gateway/metrics/*) echo metrics ;;&

@@ -37,7 +37,17 @@ python_client() {
     for page in README.md docs/tutorial.md docs/how-to/{clients,writes,patterns,offline}.md client/python/README.md; do
         try_examples "$page" py "$python"
     done
-    suites+=("$python -m unittest discover client/python/tests" "$python client/python/tests/scripted.py "{blocking,asyncio})
+    add_python_suites "$python"
+}
+
+# Adds the tests of the Python client to $suites.
+add_python_suites() { # INTERPRETER
+    local tests=client/python/tests
+    suites+=(
+        "$1 -m unittest discover $tests"
+        "$1 $tests/"{behaviours,scripted}".py "{blocking,asyncio}
+        "TROUPE_TEST_PIPELINED=1 $1 $tests/behaviours.py asyncio"
+    )
 }
 
 # Part of `clients`: adds to its $suites.
@@ -56,7 +66,9 @@ javascript_client() {
     suites+=(
         "node --test --test-reporter=dot $tests/*.test.js"
         "NODE_OPTIONS='--import ./$tests/with-fetch.js' node --test --test-reporter=dot $tests/*.test.js"
-        "TROUPE_TEST_PIPELINED=1 node --test --test-reporter=dot $tests/behaviours.test.js"
+        "node $tests/behaviours.js"
+        "node --import ./$tests/with-fetch.js $tests/behaviours.js"
+        "TROUPE_TEST_PIPELINED=1 node $tests/behaviours.js"
     )
     if node -e 'process.exit(process.getBuiltinModule ? 0 : 1)'; then
         suites+=("node $tests/scripted.js")
@@ -75,8 +87,8 @@ javascript_client() {
         skip "the JavaScript adapters" "apt cannot install Keyv"
     fi
     if provide node-typescript; then
-        tsc --strict --noEmit --allowJs --checkJs --target es2022 --module node16 "$tests/behaviours.js" \
-            "$tests/local-copy-types.ts" node_modules/troupe-k2v/adapters/*.d.ts
+        tsc --strict --noEmit --target es2022 --module node16 "$tests"/{,local-copy-}types.ts \
+            node_modules/troupe-k2v/adapters/*.d.ts
     else
         skip "the types of the JavaScript client" "apt cannot install TypeScript"
     fi
@@ -84,7 +96,10 @@ javascript_client() {
         export DENO_DIR=$scratch/deno DENO_NO_UPDATE_CHECK=1 NO_COLOR=1
         find "$root"/{client/javascript,examples/notes,tests/clients/python_js} \( -name node_modules -o -name dist \) -prune \
             -o -name '*.[jt]s' -exec deno fmt --check --config "$root/client/javascript/deno.json" {} +
-        suites+=("deno test --no-check --allow-env --allow-net --allow-read --reporter=dot $tests/*.test.js")
+        suites+=(
+            "deno test --no-check --allow-env --allow-net --allow-read --reporter=dot $tests/*.test.js"
+            "deno run --no-check --allow-env --allow-net --allow-read --allow-run $tests/behaviours.js"
+        )
     else
         skip "the JavaScript client in Deno, and its formatting" "micromamba is missing or cannot install it"
     fi

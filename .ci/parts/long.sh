@@ -53,7 +53,7 @@ fresh_seeds() {
     program
     cargo test --workspace --test blackbox -- --include-ignored model:: pipeline::random
     # The behaviours of the Rust client again, with even a lone call in a pipeline.
-    TROUPE_TEST_PIPELINED=1 cargo test --workspace --test rust_client -- --include-ignored behaviours::
+    TROUPE_TEST_PIPELINED=1 rust_behaviours
 }
 
 searches=(cargo test --profile checked --package troupe-engine --package troupe-store)

@@ -100,9 +100,21 @@ cluster() {
 }
 
 rust_client() {
+    local behaviours
     program
     select_ignored
+    # They mostly wait.
+    rust_behaviours >"$scratch/behaviours.log" 2>&1 &
+    behaviours=$!
+    running+=("$behaviours")
     cargo test --workspace --test rust_client -- --include-ignored "${skips[@]}"
+    wait "$behaviours" || { cat "$scratch/behaviours.log"; false; }
+}
+
+# Part of `rust_client`: the stories of tests/clients/python_js/behaviours, for the Rust library.
+rust_behaviours() {
+    python3 -B tests/clients/python_js/cluster.py "$programs/troupe" \
+        "cargo test --workspace --test client -- --ignored behaviours::"
 }
 
 # Checks that `cargo run` and `cargo test -p PACKAGE` need no dependency with other features than `cargo test --workspace`.
@@ -125,7 +137,7 @@ features_of() { # CARGO-TREE-ARGUMENT...
 }
 
 # Provides what the tests with `#[ignore = "needs NEED"]` need, and sets $skips to the arguments that leave out
-# those whose need is not met, and the long searches.
+# those whose need is not met, the long searches, and the test that `rust_behaviours` starts.
 select_ignored() { # [NEED-THAT-IS-LEFT-TO-THE-LONG-TIER]
     local need needs name names
     skips=()
@@ -134,7 +146,7 @@ select_ignored() { # [NEED-THAT-IS-LEFT-TO-THE-LONG-TIER]
     mapfile -t needs < <(cut -d: -f1 "$scratch/ignored" | sort -u)
     for need in "${needs[@]}"; do
         mapfile -t names < <(awk -F: -v need="$need" '$1 == need { print $2 }' "$scratch/ignored")
-        if [ "$need" != "${1:-}" ] && [ "$need" != long ]; then
+        if [[ $need != @("${1:-}"|long|cluster.py) ]]; then
             ! provide_need "$need" || continue
             skip "tests that need $need" "${#names[@]}, because this machine cannot provide that"
         fi

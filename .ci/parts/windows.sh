@@ -18,7 +18,7 @@ check_for_windows() {
 
 # Part of `windows`. Like Windows, Wine deletes no file that is open, and has neither fork nor signals between processes.
 python_under_wine() (
-    local home=$scratch/python python=$scratch/windows-python
+    local home=$scratch/python python=$scratch/windows-python suites=()
     if [ "$(uname -m)" != x86_64 ] || ! command -v micromamba >/dev/null || ! provide wine python3-venv; then
         skip "the Python client on Windows" "this needs x86-64, micromamba and Wine"
         return
@@ -41,8 +41,8 @@ END
     chmod +x "$python"
 
     start_wine
-    python3 -B tests/clients/python_js/cluster.py "$programs/troupe" \
-        "$python -m unittest discover client/python/tests" "$python client/python/tests/scripted.py "{blocking,asyncio}
+    add_python_suites "$python"
+    python3 -B tests/clients/python_js/cluster.py "$programs/troupe" "${suites[@]}"
 )
 
 # Starts a Windows 10 in $scratch. Its processes end with the calling shell.

@@ -36,25 +36,9 @@ impl FaultyProxy {
         }
     }
 
-    pub(crate) fn set_script(&self, script: &str) {
-        control(&format!("/script/{}/{script}", self.port()), "");
-    }
-
-    /// Breaks the event streams that are open.
-    pub(crate) fn cut(&self) {
-        control(&format!("/cut/{}", self.port()), "");
-    }
-
     /// How many writes have arrived.
     pub(crate) fn writes(&self) -> usize {
         control(&format!("/writes/{}", self.port()), "")
-            .parse()
-            .unwrap()
-    }
-
-    /// How many pipelines have arrived.
-    pub(crate) fn pipelines(&self) -> usize {
-        control(&format!("/pipelines/{}", self.port()), "")
             .parse()
             .unwrap()
     }
@@ -103,11 +87,6 @@ pub(crate) fn fault_cases(node: SocketAddr) -> Vec<FaultCase> {
         }
     }
     cases
-}
-
-/// The certificate of the endpoint `tls`, in PEM.
-pub(crate) fn certificate() -> Vec<u8> {
-    std::fs::read(control("/certificate", "")).unwrap()
 }
 
 fn control(path: &str, query: &str) -> String {

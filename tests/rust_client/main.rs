@@ -10,7 +10,6 @@ mod faulty_proxy;
 mod program;
 
 mod arguments;
-mod behaviours;
 mod conditions;
 mod conflicts;
 mod coordination;
@@ -21,6 +20,7 @@ mod exit_codes;
 mod garage;
 mod guide;
 mod manual;
+mod particulars;
 mod people;
 mod profiles;
 mod real_data;

@@ -1,5 +1,9 @@
-"""Runs behaviours.js in Chromium, on the installed package. tests/clients/python_js/cluster.py provides the cluster."""
+"""Runs particulars.js and tests/clients/python_js/behaviours in Chromium, on the installed package.
 
+tests/clients/python_js/cluster.py provides the cluster.
+"""
+
+import asyncio
 import functools
 import json
 import os
@@ -9,15 +13,17 @@ import threading
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from playwright.sync_api import sync_playwright
+from playwright.async_api import async_playwright
 
 ROOT = Path(__file__).parents[3]
+LINE_BYTES_MAX = 16 << 20
 IMPORTS = {"imports": {"troupe-k2v": "/node_modules/troupe-k2v/troupe-k2v.js"}}
-RUN = """async (cluster) => {
-  const { suite } = await import('/client/javascript/tests/behaviours.js')
-  const results = []
-  for (const [name, run] of suite(cluster)) results.push([name, await run().catch((error) => error.stack)])
-  return results
+PREPARE = """async (variables) => {
+  const { particulars } = await import('/client/javascript/tests/particulars.js')
+  for (const test of Object.values(particulars(variables))) await test()
+
+  const { Driver } = await import('/client/javascript/tests/driver.js')
+  globalThis.driver = new Driver(sendToStories)
 }"""
 
 
@@ -26,25 +32,23 @@ class Files(SimpleHTTPRequestHandler):
         pass
 
 
-server = ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(Files, directory=ROOT))
-threading.Thread(target=server.serve_forever, daemon=True).start()
-key = {"accessKeyId": os.environ["AWS_ACCESS_KEY_ID"], "secretAccessKey": os.environ["AWS_SECRET_ACCESS_KEY"]}
-options = {"bucket": os.environ["K2V_BUCKET"], "endpoints": os.environ["K2V_ENDPOINT"].split(","), "credentials": key}
-naughty_keys = json.loads((ROOT / "tests/clients/python_js/naughty-keys.json").read_bytes())
-cluster = {
-    "options": options,
-    "control": os.environ["TROUPE_TEST_CONTROL"],
-    "naughtyKeys": naughty_keys,
-    "faults": json.loads((ROOT / "tests/vectors/faults.json").read_bytes()),
-    "isBrowser": True,
-}
+async def main() -> int:
+    server = ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(Files, directory=ROOT))
+    threading.Thread(target=server.serve_forever, daemon=True).start()
 
-with sync_playwright() as playwright:
-    page = playwright.chromium.launch(executable_path=shutil.which("chromium")).new_page()
-    page.goto(f"http://127.0.0.1:{server.server_port}/client/")
-    page.add_script_tag(type="importmap", content=json.dumps(IMPORTS))
-    results = page.evaluate(RUN, cluster)
+    async with async_playwright() as playwright:
+        browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        page = await browser.new_page()
+        await page.goto(f"http://127.0.0.1:{server.server_port}/client/")
+        await page.add_script_tag(type="importmap", content=json.dumps(IMPORTS))
+        await page.expose_function("sendToStories", lambda line: stories.stdin.write(line.encode()))
+        await page.evaluate(PREPARE, dict(os.environ))
 
-failures = [f"{name}: {error}" for name, error in results if error]
-print(*failures, f"{len(results) - len(failures)} of {len(results)} tests passed", sep="\n")
-sys.exit(bool(failures))
+        command = [sys.executable, "-B", ROOT / "tests/clients/python_js/behaviours", "Chromium"]
+        stories = await asyncio.create_subprocess_exec(*command, stdin=-1, stdout=-1, limit=LINE_BYTES_MAX)
+        async for line in stories.stdout:
+            await page.evaluate("(line) => driver.receive(line)", line.decode())
+        return await stories.wait()
+
+
+sys.exit(asyncio.run(main()))

@@ -3,8 +3,8 @@
     cluster.py TROUPE COMMAND...    the program, and a shell command for each suite
 
 A suite finds the cluster in the variables of `from_env`, and in TROUPE_TEST_CONTROL the control server of proxy.py, whose
-endpoints are before the second node. There `POST /kill` kills the first node with SIGKILL, once every suite has asked for
-that or has ended.
+endpoints are before the second node. There `POST /gather` is answered once every suite has sent that or has ended.
+`POST /kill` waits in the same way, and kills the first node with SIGKILL. In between, the suites put that node under load.
 """
 
 import http.client
@@ -23,14 +23,13 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import proxy
+from launcher import configure, launch
 
 BUCKET = "clients"
 START_SECONDS_MAX = 180
 # It only ends a suite that hangs. A busy machine needs more than ten minutes.
 SUITE_SECONDS_MAX = 1800
 CORS = [{"AllowedOrigin": ["*"], "AllowedMethod": ["GET", "PUT", "DELETE", "POST"], "AllowedHeader": ["*"]}]
-# Neither the systemd unit nor the image gives a node root's capabilities.
-UNPRIVILEGED = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"] if os.geteuid() == 0 else []
 
 
 class Cluster:
@@ -39,7 +38,7 @@ class Cluster:
         self.variables = variables or {}
         self.key = (f"GK{secrets.token_hex(12)}", secrets.token_hex(32))
         self.k2v_ports = [self.reserve_port() for _ in range(size)]
-        self.rpc_ports, self.rpc_secret = [self.reserve_port() for _ in range(size)], secrets.token_hex(32)
+        self.rpc_ports = [self.reserve_port() for _ in range(size)]
         self.nodes = [self.start_node(index) for index in range(size)]
         (folder / "cors.json").write_text(json.dumps(CORS))
         self.await_success(lambda: self.command(0, "bucket", "cors", BUCKET, "--set", str(folder / "cors.json")))
@@ -55,22 +54,16 @@ class Cluster:
 
     def start_node(self, index: int) -> subprocess.Popen:
         configuration = self.folder / f"{index}.toml"
-        configuration.touch(0o600)
-        configuration.write_text(f"""
-            metadata_dir = "{self.folder}/{index}"
-            replication_factor = {len(self.rpc_ports)}
-            rpc_secret = "{self.rpc_secret}"
-            rpc_bind_addr = "127.0.0.1:{self.rpc_ports[index]}"
+        size = len(self.rpc_ports)
+        layout = f"""
             bootstrap_peers = {json.dumps([f"127.0.0.1:{port}" for port in self.rpc_ports])}
-            k2v_api.api_bind_addr = "127.0.0.1:{self.k2v_ports[index]}"
-            troupe = {{ bootstrap_expect = {len(self.rpc_ports)}, zone = "zone{index}", capacity = "1G" }}
-        """)
+            troupe = {{ bootstrap_expect = {size}, zone = "zone{index}", capacity = "1G" }}
+        """
+        configure(configuration, self.folder / str(index), size, self.rpc_ports[index], self.k2v_ports[index], layout)
+
         environment = {"TROUPE_DEFAULT_BUCKET": BUCKET, "TROUPE_DEFAULT_KEY": ":".join(self.key), **self.variables}
-        with open(self.folder / f"{index}.log", "ab") as log:
-            node = subprocess.Popen([*UNPRIVILEGED, self.troupe, "-c", configuration, "server"], env=environment, stderr=log)
-        self.cleanup.callback(node.wait)
-        self.cleanup.callback(node.kill)
-        return node
+        command = [self.troupe, "-c", configuration, "server"]
+        return launch(command, self.folder / f"{index}.log", environment, self.cleanup.callback)
 
     def command(self, index: int, *arguments: str) -> bool:
         command = [self.troupe, "-c", self.folder / f"{index}.toml", *arguments]
@@ -94,10 +87,28 @@ class Cluster:
         return "\n\n".join("\n".join(tail) for tail in lines)
 
 
+class Meeting:
+    """A point at which each suite waits for the others."""
+
+    def __init__(self, suites: int):
+        self.arrivals = [threading.Event() for _ in range(suites)]
+        self.is_over = threading.Event()
+
+    def attend(self, suite: int) -> None:
+        self.arrivals[suite].set()
+        self.is_over.wait()
+
+    def await_all(self) -> None:
+        for arrival in self.arrivals:
+            arrival.wait()
+
+
 class Control(proxy.Control):
+    def gather(self) -> None:
+        self.server.meetings[0].attend(self.server.suite)
+
     def kill(self) -> None:
-        self.server.arrived.set()
-        self.server.killed.wait()
+        self.server.meetings[1].attend(self.server.suite)
 
 
 def end_group(suite: subprocess.Popen) -> None:
@@ -105,8 +116,8 @@ def end_group(suite: subprocess.Popen) -> None:
         os.killpg(suite.pid, signal.SIGKILL)
 
 
-def run_suite(command: str, cluster: Cluster, arrived: threading.Event, killed: threading.Event) -> bool:
-    control = proxy.serve(Control, node=f"127.0.0.1:{cluster.k2v_ports[1]}", arrived=arrived, killed=killed).server_port
+def run_suite(index: int, command: str, cluster: Cluster, meetings: list[Meeting]) -> bool:
+    control = proxy.serve(Control, node=f"127.0.0.1:{cluster.k2v_ports[1]}", suite=index, meetings=meetings).server_port
     environment = {
         **os.environ,
         "K2V_URL": "",
@@ -125,7 +136,8 @@ def run_suite(command: str, cluster: Cluster, arrived: threading.Event, killed: 
         cluster.cleanup.callback(end_group, suite)
         with suppress(subprocess.TimeoutExpired):
             suite.wait(SUITE_SECONDS_MAX)
-        arrived.set()
+        for meeting in meetings:
+            meeting.arrivals[index].set()
         output.seek(0)
         verdict = {0: "passed", None: "TIMED OUT"}.get(suite.returncode, "FAILED")
         print(f"{verdict}: {command}\n{output.read()}", flush=True)
@@ -135,14 +147,16 @@ def run_suite(command: str, cluster: Cluster, arrived: threading.Event, killed: 
 def main(troupe: str, *commands: str) -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     with ThreadPoolExecutor(len(commands)) as pool, tempfile.TemporaryDirectory() as folder, ExitStack() as cleanup:
-        cluster, killed = Cluster(troupe, Path(folder), cleanup), threading.Event()
-        arrivals = [threading.Event() for _ in commands]
-        suites = [pool.submit(run_suite, c, cluster, a, killed) for c, a in zip(commands, arrivals, strict=True)]
-        for arrived in arrivals:
-            arrived.wait()
+        cluster = Cluster(troupe, Path(folder), cleanup)
+        gathering, kill = meetings = [Meeting(len(commands)), Meeting(len(commands))]
+        suites = [pool.submit(run_suite, index, command, cluster, meetings) for index, command in enumerate(commands)]
+        gathering.await_all()
+        gathering.is_over.set()
+
+        kill.await_all()
         cluster.nodes[0].kill()
         cluster.nodes[0].wait()
-        killed.set()
+        kill.is_over.set()
         if not all([suite.result() for suite in suites]):
             sys.exit(f"a suite failed. The ends of the nodes' logs:\n{cluster.logs()}")
 

@@ -1,95 +1,29 @@
-//! The tests of the clients are those that `tests/vectors/behaviours.md` lists. A client lacks one
+//! The stories of the clients are those that `tests/vectors/behaviours.md` lists. A client lacks one
 //! only for a reason that the page gives.
 
 use crate::source::Source;
 
 const PAGE: &str = "tests/vectors/behaviours.md";
 
-/// The tests of one language, or those that are written once for all.
+/// Stories that are written once for all clients.
 struct Suite {
-    /// As the page names the client that lacks a behaviour.
-    client: &'static str,
-    /// The headings under which its tests are listed.
-    sections: &'static [&'static str],
-    files: &'static [TestFile],
+    /// Under it, the page lists them.
+    heading: &'static str,
+    folder: &'static str,
+    /// How the head of a story ends, and that of no other function.
+    ending: &'static str,
 }
-
-struct TestFile {
-    path: &'static str,
-    /// What precedes the name of a test on its line.
-    opening: &'static str,
-    /// What ends the head of a function, which begins with that name.
-    closing: &'static str,
-    /// Tells a test from another function by its head.
-    is_test: fn(&str) -> bool,
-}
-
-/// A file whose tests have heads of one line.
-const fn file(path: &'static str, opening: &'static str, is_test: fn(&str) -> bool) -> TestFile {
-    TestFile {
-        path,
-        opening,
-        closing: "\n",
-        is_test,
-    }
-}
-
-fn is_scripted(head: &str) -> bool {
-    head.contains("(client: Client) -> None")
-}
-
-const ON_A_CLUSTER: &[&str] = &["The behaviours", "Behaviours that some clients lack"];
 
 const SUITES: &[Suite] = &[
     Suite {
-        client: "Python",
-        sections: ON_A_CLUSTER,
-        files: &[file(
-            "client/python/tests/test_behaviours.py",
-            "def test_",
-            |_| true,
-        )],
+        heading: "The behaviours",
+        folder: "tests/clients/python_js/behaviours/stories/",
+        ending: ") -> None:",
     },
     Suite {
-        client: "JavaScript",
-        sections: ON_A_CLUSTER,
-        files: &[
-            file("client/javascript/tests/behaviours.js", "async ", |head| {
-                head.contains('_')
-            }),
-            file(
-                "client/javascript/tests/behaviours.test.js",
-                "test(",
-                |_| true,
-            ),
-        ],
-    },
-    Suite {
-        client: "Rust",
-        sections: ON_A_CLUSTER,
-        files: &[TestFile {
-            path: "tests/rust_client/behaviours.rs",
-            opening: "async fn ",
-            closing: "{",
-            // A behaviour gets its partition, and returns nothing.
-            is_test: |head| head.contains("&Partition") && !head.contains("->"),
-        }],
-    },
-    Suite {
-        client: "the scripted nodes",
-        sections: &["Scripted behaviours"],
-        files: &[
-            file(
-                "tests/clients/python_js/scripted/stories.py",
-                "def ",
-                is_scripted,
-            ),
-            file(
-                "tests/clients/python_js/scripted/sweeps.py",
-                "def ",
-                is_scripted,
-            ),
-        ],
+        heading: "Scripted behaviours",
+        folder: "tests/clients/python_js/scripted/",
+        ending: "(client: Client) -> None:",
     },
 ];
 
@@ -97,46 +31,33 @@ pub(crate) fn rule(sources: &[Source]) -> Vec<String> {
     SUITES
         .iter()
         .flat_map(|suite| check(suite, sources))
+        .map(|complaint| format!("{PAGE}: {complaint}"))
         .collect()
 }
 
 fn check(suite: &Suite, sources: &[Source]) -> Vec<String> {
-    let text = |path: &str| {
-        sources
-            .iter()
-            .find(|source| source.path == path)
-            .map_or("", |source| &source.text)
-    };
-    let rows: Vec<_> = suite
-        .sections
-        .iter()
-        .flat_map(|heading| rows(text(PAGE), heading))
-        .collect();
-    let client = suite.client;
+    let page = sources.iter().find(|source| source.path == PAGE);
+    let rows = rows(page.map_or("", |page| &page.text), suite.heading);
     if rows.is_empty() {
-        return vec![format!("{PAGE} lists no behaviours for {client}")];
+        return vec![format!("nothing is listed under \"{}\"", suite.heading)];
     }
-    let tests: Vec<_> = suite
-        .files
-        .iter()
-        .flat_map(|file| tests(text(file.path), file))
-        .collect();
+    let stories = stories(suite, sources);
 
     let mut complaints = Vec::new();
     for (name, not_for) in &rows {
         let (lacking, reason) = not_for.split_once(':').unwrap_or((not_for, ""));
-        let has_test = tests.iter().any(|test| test == name);
         if !lacking.is_empty() && reason.is_empty() {
-            complaints.push(format!("{PAGE}: say why `{name}` is not for {lacking}"));
-        } else if !has_test && !lacking.contains(client) {
-            complaints.push(format!("{PAGE}: there is no test `{name}` for {client}"));
+            complaints.push(format!("say why `{name}` is not for {lacking}"));
+        }
+        if !stories.contains(name) {
+            complaints.push(format!("there is no story `{name}`"));
         }
     }
 
-    let unlisted = tests
+    let unlisted = stories
         .iter()
-        .filter(|test| rows.iter().all(|(name, _)| name != test));
-    complaints.extend(unlisted.map(|name| format!("{PAGE}: list the test `{name}` of {client}")));
+        .filter(|story| rows.iter().all(|(name, _)| name != *story));
+    complaints.extend(unlisted.map(|name| format!("list the story `{name}`")));
     complaints
 }
 
@@ -156,77 +77,44 @@ fn rows<'a>(page: &'a str, heading: &str) -> Vec<(&'a str, &'a str)> {
         .collect()
 }
 
-/// The names of a file's tests. A sentence in quotes counts in the spelling of a function.
-fn tests(text: &str, file: &TestFile) -> Vec<String> {
-    let name = |rest: &str| match rest.chars().next() {
-        Some(quote @ ('"' | '\'')) => rest.split(quote).nth(1).map(|sentence| {
-            let words = sentence.to_lowercase();
-            words.replace(|letter: char| !letter.is_alphanumeric(), "_")
-        }),
-        _ => rest.split('(').next().map(str::to_owned),
-    };
-    let line_starts = text.match_indices('\n').map(|(at, _)| at + 1);
-    std::iter::once(0)
-        .chain(line_starts)
-        .filter_map(|at| {
-            text[at..]
-                .trim_start_matches(' ')
-                .strip_prefix(file.opening)
-        })
-        .filter_map(|rest| rest.split(file.closing).next())
-        .filter(|head| (file.is_test)(head))
-        .filter_map(name)
+fn stories<'a>(suite: &Suite, sources: &'a [Source]) -> Vec<&'a str> {
+    sources
+        .iter()
+        .filter(|source| source.path.starts_with(suite.folder))
+        .flat_map(|source| source.text.lines())
+        .filter(|line| line.ends_with(suite.ending))
+        .filter_map(|line| line.strip_prefix("def ")?.split('(').next())
         .collect()
 }
 
 #[test]
-fn a_missing_test_an_unlisted_one_and_a_missing_reason_are_found() {
+fn a_missing_story_an_unlisted_one_and_a_missing_reason_are_found() {
     let page = "| `get` | a call |
 ## The behaviours
-| `one` | a |
-| `two` | b |
-## Behaviours that some clients lack
-| `three` | c | Python, Rust: no need |
-| `four` | d | Python |
-| `five` | e | Rust: unlike Python, it has none |
+| `one` | a | |
+| `two` | b | |
+| `three` | c | asyncio, Rust: no need |
+| `four` | d | Rust |
 ## Another list
-| `six` | f |";
-    let tests = "    def test_one(self): two()\n    def test_seven(self):";
-    let python = &SUITES[0];
+| `five` | e |";
+    let stories = "def one(items) -> None:
+    def two() -> None:
+def three(stage) -> None:
+def four(stage) -> None:
+def six(stage) -> None:
+def seven(items) -> str:";
+    let suite = &SUITES[0];
     let sources = [
         Source::new(PAGE, page),
-        Source::new(python.files[0].path, tests),
+        Source::new(&format!("{}data.py", suite.folder), stories),
     ];
     assert_eq!(
-        check(python, &sources),
+        check(suite, &sources),
         [
-            "there is no test `two` for Python",
-            "say why `four` is not for Python",
-            "there is no test `five` for Python",
-            "list the test `seven` of Python",
+            "there is no story `two`",
+            "say why `four` is not for Rust",
+            "list the story `six`",
         ]
-        .map(|complaint| format!("{PAGE}: {complaint}"))
     );
     assert_eq!(rule(&sources[1..]).len(), SUITES.len());
-}
-
-#[test]
-fn an_unlisted_behaviour_in_rust_is_found_and_other_functions_are_not() {
-    let page = "\n## The behaviours\n| `listed` | a |";
-    let tests = [
-        "async fn listed(partition: &Partition) {}",
-        "async fn short(_: &Partition, bucket: &Bucket) {}",
-        "async fn wrapped(\n    partition: &Partition,\n) {}",
-        "async fn text(\n    partition: &Partition,\n) -> String {}",
-        "async fn kill(cluster: &mut Cluster) {}",
-    ];
-    let rust = &SUITES[2];
-    let sources = [
-        Source::new(PAGE, page),
-        Source::new(rust.files[0].path, &tests.join("\n")),
-    ];
-    assert_eq!(
-        check(rust, &sources),
-        ["short", "wrapped"].map(|name| format!("{PAGE}: list the test `{name}` of Rust"))
-    );
 }

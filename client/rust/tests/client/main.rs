@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+mod behaviours;
 mod calls;
 mod compatible;
 mod credentials;
@@ -16,6 +17,7 @@ mod pipelines;
 mod scripted;
 mod server;
 mod spans;
+mod steps;
 mod tls;
 mod updates;
 mod watching;

@@ -16,14 +16,15 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k2v_client::{
-    BatchDelete, BatchInsert, Bucket, CausalityToken, ClientBuilder, Condition, Credentials, Error,
-    ErrorClass, Event, Expiry, HeldLock, HttpClient, Job, K2vClient, KeyRange, Lock, Op, Partition,
-    Queue, RateLimit, RetryPolicy, Value, Written,
+    Bucket, ClientBuilder, Credentials, Error, Event, HttpClient, K2vClient, Lock, Partition,
+    Queue, RateLimit, RetryPolicy, Value,
 };
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::steps::{Object, Objects, Step, class_of, data, expiring, given, seconds, text, utf8};
 
 const NODES: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -92,7 +93,7 @@ impl Nodes {
 
     fn reporter(&self) -> impl Fn(&Error) + Send + Sync + use<> {
         let nodes = self.clone();
-        move |error| nodes.note(&format!("reported {}", class_of(error)))
+        move |error| nodes.note(&format!("reported {}", short_class(error)))
     }
 
     /// Carries one request and its answer, until either side closes the connection.
@@ -211,79 +212,6 @@ struct Options {
     replaces_key: bool,
 }
 
-#[derive(Deserialize)]
-struct Step {
-    call: String,
-    args: Vec<Json>,
-    options: Json,
-}
-
-impl Step {
-    fn text(&self, index: usize) -> &str {
-        self.args[index].as_str().unwrap()
-    }
-
-    fn count(&self) -> usize {
-        self.args[0].as_u64().unwrap().try_into().unwrap()
-    }
-
-    fn option(&self, name: &str) -> Option<&str> {
-        self.options[name].as_str()
-    }
-
-    fn seconds(&self, name: &str) -> Option<Duration> {
-        seconds(&self.options[name])
-    }
-
-    fn expiry(&self) -> Option<Expiry> {
-        expiry_of(&self.options)
-    }
-
-    fn range(&self) -> KeyRange {
-        KeyRange {
-            prefix: self.option("prefix").map(Into::into),
-            start: self.option("start").map(Into::into),
-            end: self.option("end").map(Into::into),
-            limit: self.options["limit"].as_u64(),
-            reverse: self.options["reverse"] == true,
-        }
-    }
-
-    fn page_size(&self) -> u64 {
-        self.options["page_size"].as_u64().unwrap_or(1000)
-    }
-}
-
-fn seconds(number: &Json) -> Option<Duration> {
-    number.as_f64().map(Duration::from_secs_f64)
-}
-
-fn expiry_of(options: &Json) -> Option<Expiry> {
-    let never = (options["expires_in"] == "never").then_some(Expiry::Never);
-    let at = seconds(&options["expires_at"]).map(|time| Expiry::At(UNIX_EPOCH + time));
-    never
-        .or(at)
-        .or(seconds(&options["expires_in"]).map(Expiry::In))
-}
-
-/// Applies a builder's method if the step has its argument.
-fn given<B, A>(builder: B, argument: Option<A>, method: impl FnOnce(B, A) -> B) -> B {
-    match argument {
-        Some(argument) => method(builder, argument),
-        None => builder,
-    }
-}
-
-/// Awaits a builder, with the step's expiry if it has one.
-macro_rules! expiring {
-    ($builder:expr, $step:expr) => {
-        given($builder, $step.expiry(), |builder, expiry| {
-            builder.expiry(expiry)
-        })
-        .await?
-    };
-}
-
 fn builder(endpoints: &str, options: &Options) -> ClientBuilder {
     if !options.renewable {
         return K2vClient::builder("garage", endpoints, "id", "secret");
@@ -330,8 +258,9 @@ async fn run_trial(nodes: &Nodes, Plan { tasks, options }: Plan) {
             lease,
             lock: lock.clone().on_interruption(nodes.reporter()),
             queue: queue.clone().lease(lease).on_interruption(nodes.reporter()),
-            held: None,
-            jobs: Vec::new(),
+            objects: Objects::default(),
+            held: Json::Null,
+            job: Json::Null,
         };
         task.run(index, steps)
     });
@@ -345,8 +274,11 @@ struct Task {
     lease: Duration,
     lock: Lock,
     queue: Queue,
-    held: Option<HeldLock>,
-    jobs: Vec<Job>,
+    objects: Objects,
+    /// The result of the last `acquire`.
+    held: Json,
+    /// The first job of the last `take_jobs`.
+    job: Json,
 }
 
 impl Task {
@@ -357,7 +289,7 @@ impl Task {
                 Err(error) => json!({
                     "event": "outcome",
                     "task": task,
-                    "error": class_of(&error),
+                    "error": short_class(&error),
                     "message": format!("{error:?}"),
                     "id": error.request_id(),
                 }),
@@ -367,150 +299,78 @@ impl Task {
     }
 
     async fn call(&mut self, step: &Step) -> Result<Json, Error> {
-        let items = &self.items;
-        Ok(match step.call.as_str() {
-            "sleep" => {
-                sleep(seconds(&step.args[0]).unwrap()).await;
-                Json::Null
+        let duration = || seconds(&step.args[0]).unwrap();
+        match step.call.as_str() {
+            "sleep" => sleep(duration()).await,
+            "hold" => {
+                self.lock
+                    .acquire()
+                    .await?
+                    .run(|_| sleep(duration()))
+                    .await?
             }
-            "get" => joined(&items.get(step.text(0)).await?.values, ",").into(),
-            "get_many" => {
-                let keys: Vec<String> = serde_json::from_value(step.args[0].clone()).unwrap();
-                let found = items.get_many(&keys).await?;
-                let values = keys.iter().map(|key| joined(&found[key].values, ","));
-                values.collect()
-            }
-            "poll" => {
-                let wait = step.seconds("timeout").unwrap();
-                let item = items.poll(step.text(0), &step.text(1).into(), wait).await?;
-                item.map(|item| joined(&item.values, ",")).into()
-            }
-            "items" => {
-                let listing = items.items().range(step.range());
-                let values = listing
-                    .page_size(step.page_size())
-                    .map_ok(|entry| joined(&entry.item.values, ","));
-                values.try_collect::<Vec<_>>().await?.into()
-            }
-            "keys" => {
-                let listing = items.items().range(step.range());
-                let keys = listing.page_size(step.page_size()).keys();
-                keys.try_collect::<Vec<_>>().await?.into()
-            }
-            "partitions" => {
-                let listing = self.bucket.partitions().range(step.range());
-                let keys = listing
-                    .page_size(step.page_size())
-                    .map_ok(|counts| counts.partition_key);
-                keys.try_collect::<Vec<_>>().await?.into()
-            }
-            "watch" => self.watch(step).await?,
-            "acquire" | "is_held" | "renew" | "release" | "hold" => self.call_lock(step).await?,
-            "put" | "take_jobs" | "ack" | "retry" | "extend" => self.call_queue(step).await?,
-            "work" => self.work(step).await?,
-            "hit" | "forget_hits" => self.call_rate_limit(step).await?,
-            _ => self.write(step).await?,
-        })
-    }
-
-    async fn write(&self, step: &Step) -> Result<Json, Error> {
-        let items = &self.items;
-        let token = step.option("token").map(CausalityToken::from);
-        let etag = step.option("etag").map(Into::into);
-        let key = || step.text(0);
-        let value = || step.text(1).to_owned();
-        Ok(match step.call.as_str() {
-            "set" => etag_of(&expiring!(items.set(key(), value()), step)),
-            "create" => etag_of(&expiring!(items.create(key(), value()), step)),
-            "replace" => etag_of(&expiring!(
-                items.replace(key(), value(), etag.as_ref().unwrap()),
-                step
-            )),
-            "insert" => {
-                let insert = items.insert(key(), value());
-                let insert = given(insert, token.as_ref(), k2v_client::Insert::token);
-                etag_of(&expiring!(insert, step))
-            }
-            "set_many" => {
-                let pairs = step.args[0].as_object().unwrap().iter();
-                let pairs = pairs.map(|(key, value)| (key, value.as_str().unwrap().to_owned()));
-                let expiry = step.expiry().unwrap_or(Expiry::Never);
-                let written = items.set_many(pairs, expiry).await?;
-                written.iter().map(etag_of).collect()
-            }
-            "transact" => {
-                let ops: Vec<_> = step.args.iter().map(operation).collect();
-                items.transact(&ops).await?;
-                Json::Null
-            }
-            "delete" => match &token {
-                Some(token) => json!(self.bucket.delete_item("p", key(), token).await?),
-                None => {
-                    let deletion = items.delete(key());
-                    json!(given(deletion, etag.as_ref(), k2v_client::Write::if_match).await?)
-                }
-            },
-            "pop" => {
-                let taken = items.pop(key()).await?;
-                let text = taken.map(|taken| taken.values.concat());
-                String::from_utf8(text.unwrap_or_default()).unwrap().into()
-            }
-            "incr" => expiring!(items.incr(key(), 1), step).into(),
-            "touch" => items.touch(key(), step.expiry().unwrap()).await?.into(),
-            "take" => {
-                let wait = step.seconds("wait").unwrap_or_default();
-                let taken = items.take_waiting(&step.range(), wait).await?;
-                let texts = taken.iter().map(|taken| taken.values.concat());
-                texts.map(|text| String::from_utf8(text).unwrap()).collect()
-            }
-            "delete_range" => self.delete_range(step).await?.into(),
-            "update" => {
-                let update = items.update(key(), |old| {
-                    self.nodes.note("change");
-                    if step.options["deletes"] == true {
-                        return Value::Tombstone;
-                    }
-                    let old = old.cloned().unwrap_or_default();
-                    Value::Data([&old[..], b"+"].concat().into())
-                });
-                expiring!(update, step);
-                Json::Null
-            }
+            "update" => self.update(step).await?,
             "resolve" => {
-                let merge = |values: &[Value]| Value::Data(joined(values, "+").into());
-                expiring!(items.resolve(key(), merge), step);
-                Json::Null
+                let merge = |values: &[Value]| {
+                    let live = values.iter().filter_map(Value::data);
+                    let texts: Vec<_> = live.map(|data| utf8(data)).collect();
+                    Value::from(texts.join("+"))
+                };
+                expiring!(self.items.resolve(step.text(0), merge), step);
             }
-            "write" => {
-                let entries: Vec<_> = step.args.iter().map(batch_entry).collect();
-                let written = self.bucket.write_batch(&entries).await?;
-                written.iter().map(etag_of).collect()
-            }
-            "revoke" => json!(self.bucket.revoke(key()).await?),
-            "delete_partitions" => self.bucket.delete_partitions(key()).await?.into(),
-            other => panic!("there is no step {other}"),
-        })
+            "put" | "transact" => _ = self.call_object(step).await?,
+            "watch" => return self.watch(step).await,
+            "work" => return self.work(step).await,
+            _ => return Ok(plain(self.call_object(step).await?)),
+        }
+        Ok(Json::Null)
     }
 
-    async fn delete_range(&self, step: &Step) -> Result<u64, Error> {
-        let [prefix, start, end] = ["prefix", "start", "end"].map(|name| step.option(name));
-        if let (Some(prefix), None, None) = (prefix, start, end) {
-            return self.items.delete_prefix(prefix).await;
+    /// Makes a step of `steps.rs`, on the object that the name of the call implies.
+    async fn call_object(&mut self, step: &Step) -> Result<Json, Error> {
+        let on = match step.call.as_str() {
+            "is_held" | "renew" | "release" => self.objects.get(&self.held),
+            "ack" | "retry" | "extend" => self.objects.get(&self.job),
+            "acquire" => Object::Lock(self.lock.clone()).into(),
+            "put" | "take_jobs" => Object::Queue(self.queue.clone(), self.lease).into(),
+            "hit" | "forget_hits" => {
+                Object::RateLimit(RateLimit::new(&self.items, 2, Duration::from_secs(10))).into()
+            }
+            "write" | "partitions" | "delete_partitions" | "revoke" => {
+                Object::Bucket(self.bucket.clone()).into()
+            }
+            _ => Object::Partition(self.bucket.clone(), self.items.clone()).into(),
+        };
+
+        let mut general = step.clone();
+        match step.call.as_str() {
+            "take_jobs" => general.call = "take".into(),
+            "forget_hits" => general.call = "reset".into(),
+            "write" => general.args = vec![step.args.iter().map(batch_entry).collect()],
+            "transact" => general.args = vec![step.args.iter().map(operation).collect()],
+            _ => {}
         }
-        let range = given(BatchDelete::all("p"), prefix, BatchDelete::prefix);
-        let range = given(range, start, BatchDelete::start);
-        let range = given(range, end, BatchDelete::end);
-        Ok(self.bucket.delete_batch(&[range]).await?[0])
+
+        let result = self.objects.call(&on, &general).await?;
+        match step.call.as_str() {
+            "acquire" => self.held = result.clone(),
+            "take_jobs" => self.job = result[0].clone(),
+            _ => {}
+        }
+        Ok(result)
     }
 
-    async fn call_rate_limit(&self, step: &Step) -> Result<Json, Error> {
-        let rate = RateLimit::new(&self.items, 2, Duration::from_secs(10));
-        if step.call == "forget_hits" {
-            return Ok(json!(rate.reset(step.text(0)).await?));
-        }
-        let cost = step.options["cost"].as_u64().unwrap_or(1);
-        let hit = rate.hit(step.text(0), cost.try_into().unwrap()).await?;
-        Ok(json!([hit.allowed, hit.remaining]))
+    async fn update(&self, step: &Step) -> Result<(), Error> {
+        let update = self.items.update(step.text(0), |old| {
+            self.nodes.note("change");
+            if step.options["deletes"] == true {
+                return Value::Tombstone;
+            }
+            let old = old.cloned().unwrap_or_default();
+            Value::Data([&old[..], b"+"].concat().into())
+        });
+        expiring!(update, step);
+        Ok(())
     }
 
     async fn watch(&self, step: &Step) -> Result<Json, Error> {
@@ -533,51 +393,8 @@ impl Task {
                 Event::Cursor(_) => None,
             }))
         });
-        let seen: Vec<_> = shown.take(step.count()).try_collect().await?;
+        let seen: Vec<_> = shown.take(count(step)).try_collect().await?;
         Ok(seen.into())
-    }
-
-    async fn call_lock(&mut self, step: &Step) -> Result<Json, Error> {
-        Ok(match step.call.as_str() {
-            "acquire" => {
-                self.held = match step.seconds("wait") {
-                    Some(wait) => self.lock.try_acquire(wait).await?,
-                    None => Some(self.lock.acquire().await?),
-                };
-                self.held.as_ref().map(HeldLock::fence).into()
-            }
-            "is_held" => self.held.as_ref().is_some_and(HeldLock::is_held).into(),
-            "renew" => self.held.as_mut().unwrap().renew().await?.into(),
-            "release" => self.held.take().unwrap().release().await?.into(),
-            _ => {
-                let work = |_| sleep(seconds(&step.args[0]).unwrap());
-                self.lock.acquire().await?.run(work).await?;
-                Json::Null
-            }
-        })
-    }
-
-    async fn call_queue(&mut self, step: &Step) -> Result<Json, Error> {
-        let delay = step.seconds("delay").unwrap_or_default();
-        Ok(match step.call.as_str() {
-            "put" => {
-                let value = step.text(0).to_owned();
-                self.queue.put_delayed(value, delay).await?;
-                Json::Null
-            }
-            "take_jobs" => {
-                let wait = step.seconds("wait").unwrap_or_default();
-                let limit = step.options["limit"].as_u64().unwrap_or(1);
-                self.jobs = self.queue.take(wait, limit).await?;
-                self.jobs.iter().map(shown).collect()
-            }
-            "ack" => self.jobs.remove(0).ack().await?.into(),
-            "retry" => self.jobs.remove(0).retry(delay).await?.into(),
-            _ => {
-                let lease = step.seconds("lease").unwrap_or(self.lease);
-                self.jobs[0].extend(lease).await?.into()
-            }
-        })
     }
 
     async fn work(&self, step: &Step) -> Result<Json, Error> {
@@ -585,14 +402,14 @@ impl Task {
             Some(time) => self.queue.jobs_until(sleep(time)),
             None => self.queue.jobs(),
         };
-        let mut jobs = jobs.take(step.count());
+        let mut jobs = jobs.take(count(step));
         let mut worked = Vec::new();
         while let Some(job) = jobs.try_next().await? {
             if let Some(lease) = step.seconds("extends") {
                 job.extend(lease).await?;
             }
             sleep(seconds(&step.args[1]).unwrap()).await;
-            let name = shown(&job);
+            let name = format!("{}#{}", job.name, job.attempts);
             let was_held = match step.option("then") {
                 Some("leave") => None,
                 Some("retry") => Some(job.retry(Duration::ZERO).await?),
@@ -604,54 +421,56 @@ impl Task {
     }
 }
 
-fn operation(op: &Json) -> Op {
-    let key = op[1].as_str().unwrap();
-    match op[0].as_str().unwrap() {
-        "check" => Op::check(key, &Condition::Exists),
-        "get" => Op::get(key),
-        "set" => Op::set(key, "x"),
-        "delete" => Op::delete(key),
-        "pop" => Op::delete(key).and_get(),
-        "incr" => Op::incr(key, 1),
-        "touch" => Op::touch(key, Expiry::Never),
-        "enqueue" => Op::enqueue(key, "x"),
-        other => panic!("there is no operation {other}"),
+/// How many events or jobs a step waits for.
+fn count(step: &Step) -> usize {
+    usize::deserialize(&step.args[0]).unwrap()
+}
+
+fn operation(op: &Json) -> Json {
+    match text(&op[0]) {
+        "check" => json!({"action": "check", "sort_key": op[1], "condition": "exists"}),
+        "pop" => json!({"action": "delete", "sort_key": op[1], "get": true}),
+        action => json!({"action": action, "sort_key": op[1], "value": "x"}),
     }
 }
 
-fn batch_entry(entry: &Json) -> BatchInsert {
-    let text = |name: &str| entry[name].as_str();
-    let value = text("value").unwrap().to_owned();
-    let mut insert = BatchInsert::new("p", text("key").unwrap(), value);
-    insert.token = text("token").map(Into::into);
-    insert.expiry = expiry_of(entry);
-    given(insert, text("condition"), |insert, _| insert.if_absent())
+fn batch_entry(entry: &Json) -> Json {
+    let mut fields = entry.clone();
+    fields["partition_key"] = "p".into();
+    fields["sort_key"] = entry["key"].clone();
+    fields
 }
 
-fn joined(values: &[Value], separator: &str) -> String {
-    let live = values.iter().filter_map(Value::data);
-    let texts: Vec<_> = live.map(|data| String::from_utf8_lossy(data)).collect();
-    texts.join(separator)
+/// A result in the form that all scripted drivers give it.
+fn plain(result: Json) -> Json {
+    if let Json::Array(elements) = result {
+        return elements.into_iter().map(plain).collect();
+    }
+    if let Some(values) = result["values"].as_array() {
+        let texts: Vec<_> = values.iter().map(|value| utf8(&data(value))).collect();
+        return texts.join(",").into();
+    }
+    if let Some(attempts) = result.get("attempts") {
+        return format!("{}#{attempts}", text(&result["name"])).into();
+    }
+    if let Some(allowed) = result.get("allowed") {
+        return json!([allowed, result["remaining"]]);
+    }
+    let mut fields = ["etag", "partition_key", "fence"].into_iter();
+    let field = fields.find_map(|name| result.get(name));
+    field.unwrap_or(&result).clone()
 }
 
-fn etag_of(written: &Written) -> Json {
-    written.etag.as_str().into()
-}
-
-fn shown(job: &Job) -> String {
-    format!("{}#{}", job.name, job.attempts)
-}
-
-fn class_of(error: &Error) -> &'static str {
-    match (error, error.class()) {
-        (Error::SlowDown(_), _) => "slow_down",
-        (Error::LockLost(_), _) => "lock_lost",
-        (Error::LeaseLost { .. }, _) => "lease_lost",
-        (_, ErrorClass::InvalidRequest) => "invalid",
-        (_, ErrorClass::InvalidData) => "invalid_data",
-        (_, ErrorClass::Denied) => "denied",
-        (_, ErrorClass::PreconditionFailed) => "precondition",
-        (_, ErrorClass::Unavailable) => "unavailable",
-        (_, ErrorClass::OutcomeUnknown) => "unknown",
+fn short_class(error: &Error) -> &'static str {
+    match class_of(error) {
+        "SlowDown" => "slow_down",
+        "LockLost" => "lock_lost",
+        "LeaseLost" => "lease_lost",
+        "InvalidRequest" | "Conflict" => "invalid",
+        "Denied" => "denied",
+        "PreconditionFailed" => "precondition",
+        "Unavailable" => "unavailable",
+        "OutcomeUnknown" => "unknown",
+        other => other,
     }
 }

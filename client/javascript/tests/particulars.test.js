@@ -1,42 +1,17 @@
-// Runs the behaviours in Node.js or Deno. tests/clients/python_js/cluster.py provides the cluster.
+// Runs particulars.js in Node.js or Deno, and tries what needs a process of Node.js.
+// tests/clients/python_js/cluster.py provides the cluster.
 
 import assert from 'node:assert/strict'
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { readFileSync } from 'node:fs'
 import { env } from 'node:process'
 import { text } from 'node:stream/consumers'
 import { test } from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Bucket, Queue } from 'troupe-k2v'
-import { suite } from './behaviours.js'
+import { particulars } from './particulars.js'
 
-// With this variable, each call that may share a request goes into a pipeline, also a lone one.
-const IS_ALWAYS_PIPELINED = Boolean(env.TROUPE_TEST_PIPELINED)
-if (IS_ALWAYS_PIPELINED) {
-  const limits = await import(new URL('src/limits.js', import.meta.resolve('troupe-k2v')))
-  limits.PIPELINE_ENTRIES.fewest = 1
-}
-
-const credentials = {
-  accessKeyId: env.AWS_ACCESS_KEY_ID,
-  secretAccessKey: env.AWS_SECRET_ACCESS_KEY,
-}
-const tests = suite({
-  options: { bucket: env.K2V_BUCKET, endpoints: env.K2V_ENDPOINT.split(','), credentials },
-  control: env.TROUPE_TEST_CONTROL,
-  naughtyKeys: JSON.parse(
-    readFileSync(
-      new URL('../../../tests/clients/python_js/naughty-keys.json', import.meta.url),
-      'utf8',
-    ),
-  ),
-  faults: JSON.parse(
-    readFileSync(new URL('../../../tests/vectors/faults.json', import.meta.url), 'utf8'),
-  ),
-  isBrowser: false,
-})
-for (const [name, run] of tests) test(name, run)
+for (const [name, run] of Object.entries(particulars(env))) test(name, run)
 
 const WORKER = `
   import { once } from 'node:events'
@@ -100,37 +75,6 @@ test("the guide's certificate is accepted", ONLY_NODE, async () => {
     NODE_EXTRA_CA_CERTS: await control('/certificate'),
   }
   assert.equal(outputOf(READER, variables), 'false')
-})
-
-test('a lone call goes into a pipeline only if the suite forces it', async () => {
-  const endpoints = await control('/endpoint/pass')
-  await Bucket.fromEnv({ endpoints }).partition(crypto.randomUUID()).get('a')
-  assert.equal(
-    await control(`/pipelines/${new URL(endpoints).port}`),
-    IS_ALWAYS_PIPELINED ? '1' : '0',
-  )
-})
-
-test('each incr counts once if a pipeline is cut', {
-  skip: !IS_ALWAYS_PIPELINED,
-}, async () => {
-  let nextLength = 0
-  const cutUntilWhole = async () => {
-    const endpoints = await control('/endpoint/pass')
-    const { port } = new URL(endpoints)
-    const items = Bucket.fromEnv({ endpoints }).partition(crypto.randomUUID())
-    const writes = async () => Number(await control(`/writes/${port}`))
-
-    for (let round = 1;; round++) {
-      const before = await writes()
-      await control(`/script/${port}/cut-${nextLength++}`)
-      const sums = await Promise.all([items.incr('up'), items.incr('down', { by: -1 })])
-      assert.deepEqual(sums, [round, -round])
-      if ((await writes()) === before + 2) return
-    }
-  }
-  await Promise.all(Array.from({ length: 8 }, cutUntilWhole))
-  assert.ok(nextLength > 200, `the answer was whole after ${nextLength} bytes`)
 })
 
 // The node has leased the job, and the proxy holds that answer.
