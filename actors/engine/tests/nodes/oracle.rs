@@ -201,7 +201,7 @@ impl ItemOracle {
             let is_overdue = self.of(key)[number]
                 .expires_ms
                 .is_some_and(|at| at + LATE_MS_MAX < began.ms);
-            if is_overdue && run.plan.hides_on_time() {
+            if is_overdue && run.hides_on_time(began.ms) {
                 run.fail(
                     Promise::DeadValuesStayDead,
                     format_args!("{key:?}: {number} has expired"),

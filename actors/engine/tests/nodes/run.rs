@@ -107,6 +107,8 @@ pub(crate) struct Run {
     pub(crate) next_event_ms: Cell<u64>,
     /// Set while a settled cluster changes its layout. Clients then hardly pause.
     pub(crate) moving: Cell<Option<Moving>>,
+    /// When the last sleep ended that was so short that a node serves on at once.
+    pub(crate) short_sleep_end_ms: Cell<Option<u64>>,
     /// Whether the last machine belongs to the cluster. The others always do.
     pub(crate) last_machine: Cell<Standing>,
     /// When the unlucky machine last lost its disk, or got an older one.
@@ -128,6 +130,7 @@ impl Run {
             phase: Cell::new(Phase::Founding),
             next_event_ms: Cell::new(0),
             moving: Cell::new(None),
+            short_sleep_end_ms: Cell::new(None),
             last_loss_ms: Cell::new(None),
             broken: OnceCell::new(),
             now_us: Cell::new(0),
@@ -155,6 +158,14 @@ impl Run {
 
     pub(crate) fn is_settled(&self) -> bool {
         self.phase.get() == Phase::Settled
+    }
+
+    /// Whether a call that began at `began_ms` may show no expired value. After a short sleep a node
+    /// must first hear a peer, as `docs/design/time.md` says.
+    pub(crate) fn hides_on_time(&self, began_ms: u64) -> bool {
+        const HEARD_WITHIN_MS: u64 = 3000;
+        let has_just_woken = |end_ms| (end_ms..end_ms + HEARD_WITHIN_MS).contains(&began_ms);
+        self.plan.hides_on_time() && !self.short_sleep_end_ms.get().is_some_and(has_just_woken)
     }
 
     pub(crate) fn is_moving(&self) -> bool {

@@ -12,7 +12,7 @@ use std::error::Error;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
-use troupe_base::limits::CLOCK_UNTRUSTED_MS;
+use troupe_base::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_UNTRUSTED_MS};
 use troupe_control::Control;
 use troupe_engine::Engine;
 use troupe_test_kit::disk::space::Space;
@@ -409,6 +409,10 @@ impl World {
             episode.event, episode.machines
         ));
         self.takeover = None;
+        if episode.event == Sleep && episode.skipped_ms <= CLOCK_CORRECTION_MS_MAX {
+            self.run.short_sleep_end_ms.set(Some(self.run.now_ms()));
+        }
+
         for number in episode.machines.clone() {
             let machine = &mut self.machines[number];
             match episode.event {

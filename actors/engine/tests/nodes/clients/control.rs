@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use troupe_base::limits::CUT_OFF_AFTER_MS;
 use troupe_control::layout::{Layout, LayoutVersion};
-use troupe_control::{Command, KeyId};
+use troupe_control::{Command, ControlError, KeyId};
 use troupe_store::Snapshot;
 
 #[derive(Default)]
@@ -55,9 +55,28 @@ impl ControlOracle {
     }
 }
 
+/// Returns false if the command has timed out beside the steps of a layout change on slow disks.
+/// The book states that limit.
+async fn change(client: &Client, command: Command) -> Served<bool> {
+    let Client { run, engine, .. } = client;
+    let was_moving = run.is_moving();
+    let result = engine.control.change(command).await;
+
+    let has_rivals = run.plan.speeds.has_slow_flushes() && (was_moving || run.is_moving());
+    match result {
+        Ok(_) => Ok(true),
+        Err(ControlError::Undecided { missing } | ControlError::NoMajority { missing, .. })
+            if has_rivals && missing.is_empty() =>
+        {
+            Ok(false)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Creates a key, and perhaps deletes it again.
 pub(super) async fn change_key(client: &Client) -> Served {
-    let Client { run, engine, .. } = client;
+    let run = &client.run;
     let was_settled = run.is_settled();
 
     // On slow disks, simultaneous commands can make each other time out, as the book says. So while
@@ -73,13 +92,17 @@ pub(super) async fn change_key(client: &Client) -> Served {
 
     let bytes = [(); 12].map(|()| run.draw(256) as u8);
     let id = KeyId::from_random(bytes);
-    engine.control.change(create_key(id)).await?;
+    if !change(client, create_key(id)).await? {
+        return Ok(());
+    }
     durable::require(run, id, |store| mentions(store, &bytes));
 
     let exists = run.draw(2) == 0;
     if !exists {
         run.pause(2000).await;
-        engine.control.change(Command::DeleteKey { id }).await?;
+        if !change(client, Command::DeleteKey { id }).await? {
+            return Ok(());
+        }
     }
 
     run.note(format_args!("{id:?} exists: {exists}"));

@@ -76,7 +76,7 @@ async fn take(client: &Client, holder: u64) -> Served<Option<ETag>> {
     let Some(result) = won else {
         claims.remove(&holder);
         let may_hold = |claim: &Claim| began_ms <= claim.possible_ms + LATE_MS_MAX;
-        if run.plan.hides_on_time() && !claims.values().any(may_hold) {
+        if run.hides_on_time(began_ms) && !claims.values().any(may_hold) {
             run.fail(Promise::DeadValuesStayDead, "a lock has outlived its end");
         }
         return Ok(None);

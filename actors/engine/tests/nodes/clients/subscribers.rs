@@ -22,6 +22,9 @@ use troupe_test_engines::{BUCKET, partition};
 /// Far more than the few items of a partition need.
 const PAGES_UNTIL_READY_MAX: usize = 20;
 
+/// In a busy run, a device that returns may also find thousands of entries in the change logs.
+const BUSY_PAGES_UNTIL_READY_MAX: usize = 40;
+
 /// A device is locked while it is connected.
 #[derive(Default)]
 pub(super) struct Devices {
@@ -154,6 +157,10 @@ impl<P: Clone + Send> Device<P> {
         connected: Moment,
         feed: &mut impl Feed<Position = P>,
     ) -> Served {
+        let pages_max = match run.plan.is_busy {
+            true => BUSY_PAGES_UNTIL_READY_MAX,
+            false => PAGES_UNTIL_READY_MAX,
+        };
         let mut pages = 0;
         loop {
             let outcome = feed
@@ -174,7 +181,7 @@ impl<P: Clone + Send> Device<P> {
             } else if !self.is_ready.load(Relaxed) && !may_be_outrun(run) {
                 pages += 1;
             }
-            if pages > PAGES_UNTIL_READY_MAX * run.plan.followed.len() {
+            if pages > pages_max * run.plan.followed.len() {
                 run.fail(
                     Promise::WatchesCatchUp,
                     format_args!("not ready after {pages} pages"),
