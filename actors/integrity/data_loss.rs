@@ -77,10 +77,30 @@ impl DataLossStatus {
         }
     }
 
+    /// How many of the shards that this node holds have lost data, and wait to be compared.
+    ///
+    /// An older disk has an older layout, so a shard that has since moved away may be marked as
+    /// recovering too. If it is empty, nothing ever compares or removes it, so it must not count.
     pub fn recovering_shards(&self) -> usize {
+        let snapshot = self.control.snapshot();
+        let is_held = |shard: &ShardIndex| snapshot.layout.is_holder(self.node, *shard);
         ShardIndex::all()
             .filter(|shard| self.shards.status(*shard).is_recovering())
+            .filter(is_held)
             .count()
+    }
+
+    /// Waits until there are no [`DataLossStatus::recovering_shards`].
+    async fn recovered(&self) {
+        let mut statuses = self.shards.status_changes();
+        let mut layouts = self.control.layout_changes();
+        while self.recovering_shards() > 0 {
+            tokio::select! {
+                biased;
+                () = statuses.changed() => {}
+                () = layouts.changed() => {}
+            }
+        }
     }
 
     /// Why this node does not vote in some or all reads. `None` if it votes, or shares no shard
@@ -305,11 +325,11 @@ impl LocalShards for DataLossStatus {
         let node = self.clone();
         Box::pin(async move {
             reported.await;
-            node.shards.recovered().await;
+            node.recovered().await;
             // A joining node may not know all its shards yet.
             while node.is_joining() {
                 tokio::time::sleep(JOINING_INTERVAL).await;
-                node.shards.recovered().await;
+                node.recovered().await;
             }
 
             // An accepted loss has ended the state `Lost`, and takes over nothing.

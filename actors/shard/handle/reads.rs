@@ -68,12 +68,4 @@ impl Shards {
     pub fn status_changes(&self) -> ChangeListener {
         self.inner.status_changed.subscribe()
     }
-
-    /// Waits until no shard is recovering.
-    pub async fn recovered(&self) {
-        let mut changes = self.status_changes();
-        while ShardIndex::all().any(|shard| self.status(shard).is_recovering()) {
-            changes.changed().await;
-        }
-    }
 }

@@ -50,3 +50,13 @@ fn the_gates_seeds_keep_every_promise() {
         assert_all_hold(&format!("{options} --seed {}", line * 1000));
     }
 }
+
+/// A node's older disk names a shard that has since moved away. The node once waited for ever for
+/// that shard to recover. About one seed in fifty gets there, so a change of the engine may need others.
+#[test]
+#[ignore = "long: run `.ci/run seeds`"]
+fn a_node_recovers_on_a_disk_from_before_two_layout_changes() {
+    for seed in [3_346_090, 3_346_128, 3_346_141, 3_346_145] {
+        assert_all_hold(&format!("--scenario Rollbacks --seed {seed}"));
+    }
+}
