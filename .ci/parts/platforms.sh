@@ -64,9 +64,10 @@ portable() {
     CARGO_BUILD_BUILD_DIR=$built cargo build --features portable --target-dir "$scratch/portable"
     tests/platforms/first-steps.sh "$folder" | tee "$scratch/output"
     grep -q 'runs the portable code' "$scratch/output" || fail "the feature \`portable\` did not select the portable code"
-    # Only Linux can refuse a new client and still accept a handshake in progress. docs/how-to/install.md states that limit.
+    # Only Linux can refuse a new client and still accept a handshake in progress, and only it tells what a process has read from
+    # the disk. docs/how-to/install.md states both limits.
     TROUPE_TEST_PROGRAM=$folder/troupe cargo test --workspace --test blackbox -- \
-        --skip who_connects_while_a_node_stops_is_served_or_refused
+        --skip who_connects_while_a_node_stops_is_served_or_refused --skip every_metric_that_the_dashboard_and_the_alerts_name_exists
 }
 
 # Sets $cross to the folder of conda-forge's Rust, with the source of its standard library, that library for Windows, and a C
