@@ -307,7 +307,7 @@ impl Task {
                     .acquire()
                     .await?
                     .run(|_| sleep(duration()))
-                    .await?
+                    .await?;
             }
             "update" => self.update(step).await?,
             "resolve" => {

@@ -82,6 +82,7 @@ pub(crate) fn slot<T>(content: T) -> Slot<T> {
 }
 
 /// What a step can be made on. The durations are the lease of the queue.
+#[expect(clippy::large_enum_variant, reason = "a story makes only a few")]
 pub(crate) enum Object {
     Bucket(Bucket),
     Partition(Bucket, Partition),
