@@ -135,7 +135,7 @@ benchmarks() {
     # The benchmark installs etcd, NATS, Redis and PostgreSQL itself, with apt.
     provide iproute2 || true
     provide_conda garage || true
-    # These clients stand for older ones. Without them, the benchmark cannot package its own either, and says so.
+    # These clients stand for older ones. Without them, the benchmark cannot package its own either, and skips them.
     { provide nodejs npm && client/package.sh "$scratch/older" python javascript; } || true
     benches/report.py --smallest --program "$programs/troupe" --benchmarks "$built/debug/deps" \
         --application "$built/debug/bench-application" --against-clients "$scratch/older" | tee "$scratch/report"

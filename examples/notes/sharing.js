@@ -1,8 +1,8 @@
 // Who may open which notebook. A notebook is named `OWNER/TITLE`, and its members get credentials
 // for the prefix `notebooks/OWNER/TITLE/`. No name holds a slash, so no prefix begins with another.
 //
-// All notes of a notebook are in one partition, because its members edit the same texts. So whoever
-// may write can change or delete any note, and no note proves its author. For entries that belong
+// All notes of a notebook are in one partition, because its members edit the same texts. So each
+// writer can change or delete any note, and no note proves its author. For entries that belong
 // to one member, use the layout of docs/how-to/groups.md instead.
 //
 // The partition `access` lies outside all of these prefixes. Its items are:

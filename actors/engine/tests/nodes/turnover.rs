@@ -70,7 +70,7 @@ impl World {
         &self.machines[self.run.members()]
     }
 
-    /// Makes the following layout changes add or remove the last machine, if the plan says so.
+    /// Makes the following layout changes add or remove the last machine, if that is planned.
     pub(crate) fn begin_turnover(&mut self) {
         let run = &self.run;
         let last = &mut self.machines[run.plan.nodes - 1];

@@ -6,8 +6,8 @@
 //! * Each point that is listed restores to what the cluster had, with all siblings.
 //! * After a restore, the whole cluster equals the model. So nothing outside the selection has
 //!   changed, and no right has got wider.
-//! * A command is refused exactly when the model says so, with the error that it names, and has
-//!   then changed nothing.
+//! * A command is refused exactly when the model refuses it, with the error that it names, and
+//!   has then changed nothing.
 //! * After a change of the key, the newest backup has the new one, and the old one opens no later
 //!   write.
 //!

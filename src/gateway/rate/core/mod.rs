@@ -27,7 +27,7 @@ pub(crate) enum Measure {
 pub(crate) enum Traffic {
     /// Reads and writes, whose number and size the caller chooses.
     Calls,
-    /// Polls and watches. Whoever writes decides how much they carry, so they must not use up the
+    /// Polls and watches. The writers decide how much these carry, so they must not use up the
     /// rates of the caller's other calls.
     Polls,
 }

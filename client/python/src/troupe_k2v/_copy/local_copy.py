@@ -69,7 +69,7 @@ class LocalCopy:
     ) -> Self:
         """Opens a file of its own, or creates it with the mode 0600. Without `background`, it syncs only during `sync`.
 
-        Give each user a separate folder: a file's unsent edits are sent with the credentials of whoever opens it.
+        Give each user a separate folder: a file's unsent edits are sent with the credentials of the user who opens it.
 
         `merge(base, local, remote)` decides an item that both sides have changed, even to the same value. A deleted
         side does not exist. Nor does `base` for a new item, or if `base.is_unknown`: for siblings that were made
