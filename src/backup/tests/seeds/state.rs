@@ -97,6 +97,16 @@ impl Bucket {
         self.rights.keys().any(|(id, _)| id == key)
             || self.local_names.iter().any(|(id, _)| id == key)
     }
+
+    fn is_nameless(&self) -> bool {
+        self.names.is_empty() && self.local_names.is_empty()
+    }
+
+    /// Whether it looks as an interrupted restore leaves it. So does a bucket that had only local
+    /// names, if it was restored without their keys.
+    fn looks_unfinished(&self) -> bool {
+        self.is_nameless() && !self.is_imported
+    }
 }
 
 /// Without the values that have expired by now.
@@ -161,6 +171,9 @@ struct Part {
     name: String,
     settings: Bucket,
     existing: Option<BucketId>,
+    /// Whether it is created, or finished.
+    is_new: bool,
+    mode: RestoreMode,
 }
 
 impl Restoration<'_> {
@@ -177,7 +190,7 @@ impl Restoration<'_> {
             state: self.present.clone(),
             ..Outcome::default()
         };
-        let is_recreated = |part: &Part| part.existing.is_none() && self.options.into.is_none();
+        let is_recreated = |part: &Part| part.is_new && self.options.into.is_none();
         if self.bucket.is_none() || parts.iter().any(is_recreated) {
             let mut keys = self.points[0].state.keys.clone();
             keys.retain(|id, _| self.bucket.is_none() || parts[0].settings.refers_to(id));
@@ -234,29 +247,51 @@ impl Restoration<'_> {
                 name: into.to_string(),
                 settings,
                 existing: None,
+                is_new: true,
+                mode: self.options.mode,
             });
         }
 
         let given = self.options.bucket.clone().unwrap_or_default();
-        if present.named(&given) == Some(source) {
+        if present.named(&given) == Some(source) && !present.buckets[&source].looks_unfinished() {
             settings.names.clone_from(&present.buckets[&source].names);
         }
         let name = settings.names.get(&given).or(settings.names.first());
         let name = name.cloned().unwrap_or_else(|| source.to_string());
-        let existing = present.named(&name).or(present.named(&source.to_string()));
-        let mut successors = BucketEntry::new(source, name.clone()).successors();
-        let is_namesake = existing.is_some_and(|id| id != source && successors.all(|it| it != id));
+        let successors = || BucketEntry::new(source, name.clone()).successors();
+        let lacks_global_names = |id: &BucketId| {
+            let bucket = present.buckets.get(id);
+            bucket.is_some_and(|it| it.names.is_empty())
+        };
+        let existing = present
+            .named(&name)
+            .or(present.named(&source.to_string()))
+            .or_else(|| successors().find(lacks_global_names));
+        let is_namesake =
+            existing.is_some_and(|id| id != source && successors().all(|it| it != id));
         if is_namesake && given == source.to_string() {
             return Err("now belongs to another one");
         }
         if existing.is_some_and(|id| present.buckets[&id].is_imported) && !settings.is_imported {
             return Err("Garage manages");
         }
+
+        let unfinished = existing
+            .map(|id| &present.buckets[&id])
+            .filter(|it| it.looks_unfinished() && !settings.is_nameless());
+        // No application can have written to it, so what it holds is of an earlier restore.
+        let is_private =
+            unfinished.is_some_and(|it| it.rights.is_empty()) && existing != Some(source);
         Ok(Part {
             source,
             name,
             settings,
             existing,
+            is_new: existing.is_none() || unfinished.is_some(),
+            mode: match is_private {
+                true => RestoreMode::Exact,
+                false => self.options.mode,
+            },
         })
     }
 
@@ -384,18 +419,16 @@ impl Restoration<'_> {
                 .push("an item differs only in some siblings");
         }
 
-        let (counts, listed) = self.restore_items(&wanted, &mut bucket.items);
+        let (counts, listed) = self.restore_items(part.mode, &wanted, &mut bucket.items);
         let is_in_place = self.is_same_cluster && id == part.source;
         let is_complete = self.options.partitions == PartitionFilter::All && counts.kept == 0;
         if self.points[0].has_history && is_complete && !is_in_place {
             bucket.origin = Some(part.source);
             outcome.effects.push("a history is adopted");
         }
-        outcome
-            .buckets
-            .push((part.existing.is_none(), counts, listed));
+        outcome.buckets.push((part.is_new, counts, listed));
 
-        if part.existing.is_none() || self.bucket.is_none() {
+        if part.is_new || self.bucket.is_none() {
             bucket.is_imported |= part.settings.is_imported && id == part.source;
             add_settings(&mut bucket, part.settings, &outcome.state);
         }
@@ -404,10 +437,10 @@ impl Restoration<'_> {
 
     fn restore_items(
         &self,
+        mode: RestoreMode,
         wanted: &Items,
         items: &mut Items,
     ) -> (RestoreCounts, Vec<[String; 3]>) {
-        let mode = self.options.mode;
         let mut keys: BTreeSet<_> = wanted.keys().chain(items.keys()).cloned().collect();
         keys.retain(|(partition, _)| match &self.options.partitions {
             PartitionFilter::All => true,
