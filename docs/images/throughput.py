@@ -15,6 +15,7 @@ COLOURS = {
     "Garage, flushing": "#3f9d6b",
     "Garage, no flush": "#9fceb5",
     "etcd": "#8b949e",
+    "NATS, no flush": "#b58cd1",
     "Redis": "#d9904a",
     "Redis, pipelined": "#a35f1d",
 }
@@ -60,7 +61,7 @@ print('     font-family="sans-serif" font-size="13" fill="#1f2328">')
 print(f'<rect width="{WIDTH}" height="{height}" rx="6" fill="#fff"/>')
 text(16, 26, "Calls a second", ' font-size="15" font-weight="bold"')
 text(16, 46, "Values of 256 bytes, 64 calls at a time, all processes on one machine. Each workload has its own scale.")
-text(16, 64, "Writes are flushed, except with Garage's default of no flush. etcd: gRPC, at its best number of connections.")
+text(16, 64, "Writes are flushed, except by the defaults of Garage and NATS. etcd: gRPC, at its best number of connections.")
 for column, title in enumerate(panels):
     text(LEFT + PANEL_WIDTH * column, TOP - 10, title, ' font-weight="bold"')
 for group, (workload, label) in enumerate(WORKLOADS.items()):
