@@ -46,7 +46,7 @@ async fn nodes_with_different_secrets_do_not_link() {
     check_rejected(
         NodeConfig::of(1),
         NodeConfig {
-            secret: 8,
+            secret: [8; 32],
             ..NodeConfig::of(2)
         },
         "rpc_secret",

@@ -19,6 +19,12 @@ use troupe_transport::{
 /// A timeout that no expected event reaches.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
+thread_local! {
+    /// Each test runs in its own thread, and so has its own secret. All tests use the same node ids,
+    /// and a node keeps dialing a peer that has stopped, whose port another test may have got since.
+    static SECRET: [u8; 32] = rand::random();
+}
+
 /// A node and the calls that its subsystem receives.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
@@ -106,7 +112,7 @@ pub(crate) struct NodeConfig {
     pub(crate) number: u8,
     pub(crate) boot: u64,
     pub(crate) run: u64,
-    pub(crate) secret: u8,
+    pub(crate) secret: [u8; 32],
     pub(crate) cluster: Option<u8>,
     pub(crate) advertises_addr: bool,
     /// Whether it advertises a closed port, so that no link can bypass a test's relay.
@@ -126,7 +132,7 @@ impl NodeConfig {
             number,
             boot: 1,
             run,
-            secret: 9,
+            secret: SECRET.with(|secret| *secret),
             cluster: None,
             advertises_addr,
             is_hidden: false,
@@ -166,7 +172,7 @@ impl TcpNode {
         let options = TcpOptions {
             node: id_of(number),
             key: [number; 32],
-            secret: RpcSecret::new([config.secret; 32]),
+            secret: RpcSecret::new(config.secret),
             cluster: config.cluster.map(|cluster| ClusterId([cluster; 32])),
             boot: config.boot,
             run: config.run,
