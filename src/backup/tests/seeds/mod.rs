@@ -907,7 +907,7 @@ impl Story {
 
         // The continuous backup sees the restore at each of its stages. It waits for one that is
         // interrupted, because the second plan would go by its newer backups.
-        let may_be_interrupted = site.one_in(3);
+        let may_be_interrupted = site.one_in(3) && !expected.creates_a_nameless_bucket;
         let _pause = may_be_interrupted.then_some(pause);
         site.writes_left.set(if may_be_interrupted {
             site.below(12)

@@ -77,6 +77,9 @@ pub(super) struct Outcome {
     /// For each bucket: whether it is new, and what happens to its items.
     pub(super) buckets: Vec<(bool, RestoreCounts, Vec<[String; 3]>)>,
     pub(super) created_keys: Vec<String>,
+    /// Whether `--bucket` creates one that has no name in the backup. If that is interrupted, a
+    /// second run takes the bucket for finished, as the reference warns.
+    pub(super) creates_a_nameless_bucket: bool,
     /// Parts of warnings.
     pub(super) warnings: Vec<String>,
     /// The rules that have decided something.
@@ -188,6 +191,9 @@ impl Restoration<'_> {
 
         let mut outcome = Outcome {
             state: self.present.clone(),
+            creates_a_nameless_bucket: self.bucket.is_some()
+                && parts[0].is_new
+                && parts[0].settings.is_nameless(),
             ..Outcome::default()
         };
         let is_recreated = |part: &Part| part.is_new && self.options.into.is_none();
