@@ -22,7 +22,14 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 thread_local! {
     /// Each test runs in its own thread, and so has its own secret. All tests use the same node ids,
     /// and a node keeps dialing a peer that has stopped, whose port another test may have got since.
-    static SECRET: [u8; 32] = rand::random();
+    static SECRET: [u8; 32] = unused_secret();
+}
+
+fn unused_secret() -> [u8; 32] {
+    static USED: AtomicU64 = AtomicU64::new(0);
+    let mut secret = [9; 32];
+    secret[..8].copy_from_slice(&USED.fetch_add(1, Ordering::Relaxed).to_be_bytes());
+    secret
 }
 
 /// A node and the calls that its subsystem receives.
