@@ -603,10 +603,18 @@ impl Story {
     }
 
     /// Compares a backup with its cluster's state, with nothing but its own key.
+    ///
+    /// Two runs may end a backup in the same millisecond, and with different keys. That time then
+    /// names the last one that has the bucket, which must hold the same items.
     async fn check_point(&self, point: &Point) {
         let site = &self.sites[0];
-        let repository = self.reader(point.key);
+        let mut tied: Vec<&Point> = self.points.iter().collect();
+        tied.retain(|it| it.manifest.time == point.manifest.time && it.manifest > point.manifest);
+        tied.insert(0, point);
+
         for id in &point.held {
+            let named = tied.iter().rposition(|it| it.held.contains(id)).unwrap();
+            let repository = self.reader_of(tied[named..].iter().filter_map(|it| it.key));
             let options = RestoreOptions {
                 bucket: Some(id.to_string()),
                 partitions: PartitionFilter::All,
