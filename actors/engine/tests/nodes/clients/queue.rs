@@ -4,11 +4,12 @@ use super::items::read_range;
 use super::{Client, Served, operation, perhaps_once};
 use crate::limits::is_lowered;
 use crate::oracle::{EARLY_MS_MAX, LATE_MS_MAX};
-use crate::replica::stored;
+use crate::replica::{state, stored};
 use crate::run::{Promise, Run};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::SortKey;
 use troupe_base::knob::Knob;
+use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::Value;
 use troupe_quorum::message::transaction::{
     ItemAction, JobKey, TakeKind, TakeQuery, TransactionBody,
@@ -159,25 +160,44 @@ pub(super) async fn work(client: &Client) -> Served {
     Ok(())
 }
 
-/// Checks that no job is lost. It reads a single page, because takes move jobs meanwhile.
+/// Checks that no job is lost.
+///
+/// Takes move jobs to new keys meanwhile, so only a listing from one snapshot has to show them all.
+/// That is promised for a queue that fits into a page, its tombstones included. A longer one may
+/// show a job only in a second listing.
 pub(super) async fn list(client: &Client) -> Served {
     if is_lowered(Knob::PageItems) {
         return Ok(());
     }
 
-    let queue = &client.run.oracles.queue;
-    let mut missing = queue.borrow().acknowledged.clone();
-    for key in read_range(client, JOBS, KeyRange::all(), 1000)
-        .await?
-        .keys()
-    {
-        missing.remove(JobKey::parse(key).expect("there are only jobs").name);
+    let run = &client.run;
+    let acknowledged = run.oracles.queue.borrow().acknowledged.clone();
+    let mut missing = unlisted(client, acknowledged).await?;
+    if !missing.is_empty() && exceeds_a_page(run) {
+        run.note(format_args!("lists the long queue again, for {missing:?}"));
+        missing = unlisted(client, missing).await?;
     }
 
-    if let Some(name) = missing.difference(&queue.borrow().perhaps_finished).next() {
-        client
-            .run
-            .fail(Promise::JobsAreDone, format_args!("{name} is lost"));
+    if let Some(name) = missing.first() {
+        run.fail(Promise::JobsAreDone, format_args!("{name} is lost"));
     }
     Ok(())
+}
+
+/// Those of the jobs `names` that a listing lacks, although no worker can have finished them.
+async fn unlisted(client: &Client, mut names: BTreeSet<String>) -> Served<BTreeSet<String>> {
+    let listed = read_range(client, JOBS, KeyRange::all(), PAGE_ITEMS_MAX).await?;
+    for key in listed.keys() {
+        names.remove(JobKey::parse(key).expect("there are only jobs").name);
+    }
+
+    let queue = client.run.oracles.queue.borrow();
+    names.retain(|name| !queue.perhaps_finished.contains(name));
+    Ok(names)
+}
+
+fn exceeds_a_page(run: &Run) -> bool {
+    let stores = run.stores.borrow();
+    let mut rows = stores.values().map(|store| state(store, JOBS).rows);
+    rows.any(|rows| rows >= PAGE_ITEMS_MAX as u64)
 }
