@@ -92,7 +92,7 @@ pub trait LocalReplica {
     /// until `visit` breaks. Returns the clock that fills them.
     ///
     /// # Errors
-    /// [`StoreError`], also for a damaged row.
+    /// [`StoreError`].
     fn scan_states(
         &self,
         shard: ShardIndex,

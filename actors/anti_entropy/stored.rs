@@ -8,26 +8,12 @@ use troupe_causality::Context;
 use troupe_shard::{ItemState, Register, ReplicaStatus, StoredShards, View};
 use troupe_store::outcomes::{OutcomeSpan, Outcomes};
 use troupe_store::partition::item_digest;
-use troupe_store::segments::{Segment, SegmentSet};
-use troupe_store::{ScannedItem, Snapshot, StoreError, outcomes};
+use troupe_store::segments::Segment;
+use troupe_store::{Snapshot, StoreError, StoredItem, outcomes};
 
 /// The [`LocalReplica`] of a node with real stores.
 pub(crate) struct StoredReplica<S> {
     pub shards: S,
-}
-
-/// The digest of an unreadable row. It differs from other replicas' digests, so that the damage is
-/// noticed.
-const DAMAGED: u64 = 1;
-
-fn digest_of(partition: PartitionHash, sort_key: &str, scanned: &ScannedItem<'_>) -> u64 {
-    scanned.as_ref().map_or(DAMAGED, |stored| {
-        item_digest(partition, sort_key, &stored.item)
-    })
-}
-
-fn segments_of(keys: &[ItemKey]) -> SegmentSet {
-    SegmentSet::of(keys.iter().map(|key| key.partition))
 }
 
 impl<S: StoredShards> StoredReplica<S> {
@@ -76,11 +62,9 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         // Read before and after the view. A value that is no longer in flight is in the view, and
         // the second read finds the values of a writer id that ended meanwhile.
         let mut under_way = self.shards.under_way(shard);
-        // The digest is that of the rows which were written, whether or not the disk still has
-        // them.
         let View {
             writer, committed, ..
-        } = self.shards.view_of(shard, SegmentSet::NONE)?;
+        } = self.shards.view(shard)?;
 
         // Read last: a commit updates the digests before the shard learns of it.
         let digest = self.reported_digest(shard, self.shards.store().digests().shard(shard));
@@ -115,10 +99,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         span: &Span,
         visit: &mut dyn FnMut(ItemKey, u64) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let snapshot = self
-            .shards
-            .view_of(shard, SegmentSet::from_iter([span.segment]))?
-            .snapshot;
+        let snapshot = self.shards.view(shard)?.snapshot;
         let segment = Segment {
             shard,
             index: span.segment,
@@ -127,7 +108,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         snapshot.scan_segment(
             segment,
             span.after.as_ref(),
-            &mut |partition, name, scanned| {
+            &mut |partition, name, stored| {
                 // Stored keys were validated when they were written.
                 let Ok(sort_key) = SortKey::new(name) else {
                     return ControlFlow::Continue(());
@@ -140,11 +121,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
                     return ControlFlow::Break(());
                 }
 
-                if is_stray(&snapshot, partition, &scanned) {
-                    return ControlFlow::Continue(());
-                }
-
-                match digest_of(partition, name, &scanned) {
+                match item_digest(partition, name, &stored.item) {
                     0 => ControlFlow::Continue(()),
                     digest => visit(key, self.reported_digest(shard, digest)),
                 }
@@ -153,7 +130,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
     }
 
     fn digests(&self, shard: ShardIndex, keys: &[ItemKey]) -> Result<Vec<Option<u64>>, StoreError> {
-        let snapshot = self.shards.view_of(shard, segments_of(keys))?.snapshot;
+        let snapshot = self.shards.view(shard)?.snapshot;
         let digest = |key: &ItemKey| {
             let item = snapshot.item(key)?;
             let digest = item.map_or(0, |item| {
@@ -170,7 +147,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         keys: &[ItemKey],
         bytes_max: usize,
     ) -> Result<FetchedStates, StoreError> {
-        let view = self.shards.view_of(shard, segments_of(keys))?;
+        let view = self.shards.view(shard)?;
         let mut named = None;
         let mut states = Vec::new();
         let mut bytes = 0;
@@ -223,7 +200,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
             snapshot.scan_segments(
                 segments,
                 first.after.as_ref(),
-                &mut |partition, name, scanned| {
+                &mut |partition, name, stored| {
                     let Ok(sort_key) = SortKey::new(name) else {
                         return ControlFlow::Continue(());
                     };
@@ -234,7 +211,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
                     if last.last.as_ref().is_some_and(|last| key > *last) {
                         return ControlFlow::Break(());
                     }
-                    let state = state_of(&snapshot, &mut named, key, scanned);
+                    let state = state_of(&snapshot, &mut named, key, stored);
                     flow = state.map(|state| state.map_or(ControlFlow::Continue(()), &mut *visit));
                     *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
                 },
@@ -248,43 +225,28 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
     }
 }
 
-/// Whether a damaged key has moved this row into a partition that never existed. No other replica
-/// will ever hold it.
-fn is_stray(snapshot: &impl Snapshot, hash: PartitionHash, scanned: &ScannedItem<'_>) -> bool {
-    scanned.is_err() && snapshot.partition(hash).is_ok_and(|found| found.is_none())
-}
-
-/// The state of a scanned row; `None` if it holds neither a value nor a tombstone, or is stray.
+/// The state of a scanned row; `None` if it holds neither a value nor a tombstone.
 /// `named` keeps the partition from one row to the next.
 fn state_of(
     snapshot: &impl Snapshot,
     named: &mut Option<Partition>,
     key: ItemKey,
-    scanned: ScannedItem<'_>,
+    stored: StoredItem<'_>,
 ) -> Result<Option<ItemState>, StoreError> {
-    if is_stray(snapshot, key.partition, &scanned) {
-        return Ok(None);
-    }
-
-    let item = scanned?.item;
+    let item = stored.item;
     let partition = partition_of(snapshot, named, key.partition)?;
     Ok((item.sibling_count() > 0)
         .then(|| ItemState::own(partition, key.sort_key, item.encode().into())))
 }
 
-/// The partition of an intact item. It is looked up unless it is `named`, that of the previous row.
+/// The partition of a stored item. It is looked up unless it is `named`, that of the previous row.
 fn partition_of(
     snapshot: &impl Snapshot,
     named: &mut Option<Partition>,
     hash: PartitionHash,
 ) -> Result<Partition, StoreError> {
-    if named
-        .as_ref()
-        .is_none_or(|partition| partition.hash != hash)
-    {
-        *named = snapshot.partition(hash)?.map(|stored| stored.partition);
+    match named {
+        Some(partition) if partition.hash == hash => Ok(partition.clone()),
+        Some(_) | None => Ok(named.insert(snapshot.partition_of_item(hash)?).clone()),
     }
-
-    // The item must not be left out: the clock covers it, so a peer would delete its own copy.
-    named.clone().ok_or_else(|| StoreError::lost_name(hash))
 }

@@ -218,21 +218,6 @@ impl Partition {
         Partition { bucket, key, hash }
     }
 
-    /// Stands for a partition whose names are not stored, in a write that only removes rows and
-    /// changes no counter.
-    pub fn unnamed(hash: PartitionHash) -> Partition {
-        Partition {
-            bucket: BucketId([0; 32]),
-            key: PartitionKey("?".into()),
-            hash,
-        }
-    }
-
-    /// Whether it is a [`Partition::unnamed`].
-    pub fn is_unnamed(&self) -> bool {
-        self.bucket == BucketId([0; 32]) && self.key.as_str() == "?"
-    }
-
     /// The shard that owns it.
     pub fn shard(&self) -> ShardIndex {
         self.hash.shard()

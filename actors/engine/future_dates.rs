@@ -317,15 +317,15 @@ fn next_queues(
     Ok((queues, last))
 }
 
-/// The first page of the keys in `range` that are not known to be deleted.
+/// The first page of the keys in `range` that are not deleted.
 fn live_keys(
     snapshot: &impl Snapshot,
     partition: PartitionHash,
     range: &KeyRange,
 ) -> Result<Vec<SortKey>, StoreError> {
     let mut keys = Vec::new();
-    snapshot.scan_items_skipping_runs(partition, range, &mut |key, scanned| {
-        if !scanned.is_ok_and(|stored| stored.item.is_tombstone()) {
+    snapshot.scan_items_skipping_runs(partition, range, &mut |key, stored| {
+        if !stored.item.is_tombstone() {
             keys.extend(SortKey::new(key));
         }
         until_full(&keys)

@@ -1,7 +1,7 @@
 //! The engine of one node: all actors, started in order and connected to each other.
 //!
 //! ```text
-//! start:  control ─▶ shards ─▶ membership ─▶ data loss detection ─▶ replication ─▶ anti-entropy, expiry ─▶ row checks, quotas
+//! start:  control ─▶ shards ─▶ membership ─▶ data loss detection ─▶ replication ─▶ anti-entropy, expiry ─▶ quotas
 //! leave:  replication (drained) ─▶ membership ─▶ data loss detection
 //! ```
 //!
@@ -35,7 +35,7 @@ use troupe_control::{Control, ControlOptions, OnSnapshot, StartError};
 use troupe_garbage_collection::expiries::{self, ExpiryProgress};
 use troupe_garbage_collection::tombstones::{self, CollectionProgress, CollectorParts};
 use troupe_integrity::data_loss::{self, DataLossStatus};
-use troupe_integrity::{adoption, lost_revocations, row_check, store_identity};
+use troupe_integrity::{adoption, lost_revocations, store_identity};
 use troupe_membership::incarnation::IncarnationHandle;
 use troupe_membership::incarnation::actor::{CommitPositions, OpenedIncarnation};
 use troupe_membership::{About, MemberId, Membership};
@@ -170,7 +170,6 @@ impl Engine {
             threads: settings.shard_threads.clone(),
             may_vote: data_loss::may_vote(node, control.clone(), incarnation.handle()),
             may_read: data_loss::may_read(node, control.clone(), incarnation.handle()),
-            has_peers: row_check::has_peers(node, control.clone()),
             quotas: quotas.lookup(),
         };
         let shards = Shards::start(parts, &mut rng)?;
@@ -225,7 +224,6 @@ impl Engine {
             thread,
         );
         thread.spawn(keep_purging(shards.clone()));
-        actix_rt::spawn(row_check::verify_all_shards(shards.clone()));
         actix_rt::spawn(replicas.clone().keep_revocations_fresh());
         actix_rt::spawn(lost_revocations::revoke_after_rollbacks(
             Arc::clone(replicas.router()),

@@ -57,7 +57,6 @@ pub fn rows_of(
 ) -> Result<Vec<(Partition, SortKey)>, StoreError> {
     let store = shards.store();
     let digests = store.digests().segments(shard);
-    // The row check gives every item a partition. Otherwise some would stay behind.
     let snapshot = shards.view(shard)?.snapshot;
 
     let rows_max = Knob::AntiEntropyRemovedRows.or(ANTI_ENTROPY_REMOVED_ROWS);
@@ -95,9 +94,7 @@ pub fn rows_of(
 
     let mut rows = Vec::with_capacity(keys.len());
     for key in keys {
-        if let Some(stored) = snapshot.partition(key.partition)? {
-            rows.push((stored.partition, key.sort_key));
-        }
+        rows.push((snapshot.partition_of_item(key.partition)?, key.sort_key));
     }
     Ok(rows)
 }

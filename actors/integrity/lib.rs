@@ -6,9 +6,7 @@
 //! | a store that was copied, and so may be an old one | [`store_identity`], [`lost_revocations`] | at the start | Users are signed out, unless peers confirm that it is up to date. |
 //! | a rollback that no peer remembers | [`lost_revocations`] | when a client's cursor names a commit that the store lacks | Users are signed out. |
 //! | a disk that was rolled back or emptied | [`data_loss`] | when peers answer | The shards fetch their items again before they count in quorums. The node also copies its peers' records of past commits ([`adoption`]). |
-//! | a missing row | [`row_check`] | after the start | The shard is compared with its other replicas. |
-//! | a damaged row that a reader met | [`repair`] | every second | The other replicas' state replaces it. |
-//! | any damaged row, or a partition's wrong count of items or bytes | [`repair`], by an [`audit`] of each partition | on an operator's order | Rows are replaced, and counters corrected. |
+//! | a partition's wrong count of items or bytes | [`repair`], by an [`audit`] of each partition | on an operator's order | The counters are corrected. If items are missing, the shard is compared with its other replicas. |
 //!
 //! Users are signed out because an old store may lack the revocation of their credentials.
 //!
@@ -23,5 +21,4 @@ pub mod checksums;
 pub mod data_loss;
 pub mod lost_revocations;
 pub mod repair;
-pub mod row_check;
 pub mod store_identity;

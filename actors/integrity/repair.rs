@@ -1,45 +1,40 @@
 //! Scrubs and recounts: both read every item row and verify each partition against its rows.
 //!
 //! ```text
-//! metadata_dir/repair      KIND STATE SHARD DAMAGED REPLACED CORRECTED, or nothing
+//! metadata_dir/repair      KIND STATE SHARD CORRECTED, or nothing
 //! ```
 //!
-//! Both correct the counters and digests of partitions. A scrub also replaces damaged rows with
-//! those of the other replicas.
+//! Both correct the counters and digests of partitions. A damaged row ends the repair with an
+//! error, and the store reports the row so that it gets salvaged.
 
 use crate::audit::{AuditReport, AuditStep, PartitionAudit};
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use troupe_base::clock::monotonic_now;
-use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::ids::{PartitionHash, ShardIndex};
 use troupe_base::job::{Pace, Progress, Stop};
 use troupe_base::limits::{
-    AUDIT_STEP_BYTES, CHECKPOINT_STEP_ROWS, DAMAGED_ITEMS_MAX, REPAIR_BYTES_PER_S, SHARD_COUNT,
+    AUDIT_STEP_BYTES, CHECKPOINT_STEP_ROWS, REPAIR_BYTES_PER_S, SHARD_COUNT,
 };
 use troupe_base::lock;
 use troupe_base::{blocking, job, whole_file};
 use troupe_control::Control;
-use troupe_replication::Replicas;
 use troupe_shard::Shards;
 use troupe_store::committer::{CommitterHandle, Owner, PersistError};
 use troupe_store::journalled::{CheckpointStep, NodeStore};
 use troupe_store::lmdb::CompactionStep;
-use troupe_store::segments::{Segment, SegmentSet};
+use troupe_store::segments::Segment;
 use troupe_store::{Snapshot, StoreError, Write};
 
 const FILE: &str = "repair";
 
 /// How often the progress of a repair is saved. A restart repeats at most this much work.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How many damaged items the progress report names. The log names all.
-const NAMED_MAX: usize = 10;
 
 /// Runs the repairs of this node's store, one at a time.
 #[derive(Clone)]
@@ -55,8 +50,6 @@ pub struct RepairParts {
     pub committer: CommitterHandle,
     /// This node's replicas.
     pub shards: Shards,
-    /// Fetches intact rows from other nodes.
-    pub replicas: Replicas,
     /// Has the layout.
     pub control: Control,
     /// Runs the job.
@@ -82,18 +75,17 @@ struct RepairsInner {
     parts: RepairParts,
     /// Held while one partition is repaired. Two concurrent corrections would each subtract the
     /// same excess.
-    partition_lock: Arc<Mutex<()>>,
+    partition_lock: Mutex<()>,
     bytes_per_s: AtomicU64,
     progress: Progress<RepairProgress>,
 }
 
 impl Repairs {
-    /// Resumes a repair that the node's last run did not finish, and begins to replace the damaged
-    /// rows that readers find. Call it on an arbiter.
+    /// Resumes a repair that the node's last run did not finish.
     pub fn start(parts: RepairParts) -> Repairs {
         let repairs = Repairs(Arc::new(RepairsInner {
             parts,
-            partition_lock: Arc::default(),
+            partition_lock: Mutex::default(),
             bytes_per_s: AtomicU64::new(REPAIR_BYTES_PER_S),
             progress: Progress::new(RepairProgress::new(RepairKind::Scrub, RepairState::Idle, 0)),
         }));
@@ -106,7 +98,6 @@ impl Repairs {
                 repairs.spawn();
             }
         }
-        tokio::task::spawn_local(keep_replacing(repairs.clone()));
         repairs
     }
 
@@ -162,24 +153,6 @@ impl Repairs {
             self.spawn();
         }
         Ok(())
-    }
-
-    /// Replaces the damaged items of one partition and recounts it, interleaved with any repair in
-    /// progress. Blocks until it is done.
-    fn repair_partition(&self, partition: PartitionHash) -> Result<(), String> {
-        let found = RepairsInner {
-            parts: self.0.parts.clone(),
-            partition_lock: Arc::clone(&self.0.partition_lock),
-            bytes_per_s: AtomicU64::new(self.bytes_per_s()),
-            progress: Progress::new(RepairProgress::new(
-                RepairKind::Scrub,
-                RepairState::Running,
-                0,
-            )),
-        };
-        let mut run = RepairRun::new(&found, 0);
-        run.partition(RepairKind::Scrub, &found.parts.store, partition)
-            .map(|_| ())
     }
 
     fn spawn(&self) {
@@ -264,7 +237,7 @@ impl RepairRun<'_> {
             };
             let outcome = match kind {
                 RepairKind::Compact => self.compact(),
-                _ => ShardIndex::new(done).map(|shard| self.shard(kind, shard)),
+                _ => ShardIndex::new(done).map(|shard| self.shard(shard)),
             };
 
             // An operator may have paused, cancelled or restarted the repair meanwhile.
@@ -289,15 +262,7 @@ impl RepairRun<'_> {
                     progress.state = RepairState::Idle;
                 }
                 None => {
-                    let RepairProgress {
-                        damaged,
-                        replaced,
-                        corrected,
-                        ..
-                    } = *progress;
-                    log::info!(
-                        "{kind} done: {damaged} damaged items, {replaced} replaced, {corrected} partitions corrected"
-                    );
+                    log::info!("{kind} done: {} partitions corrected", progress.corrected);
                     progress.state = RepairState::Idle;
                 }
             }
@@ -365,10 +330,10 @@ impl RepairRun<'_> {
         }
     }
 
-    fn shard(&mut self, kind: RepairKind, shard: ShardIndex) -> Outcome {
+    fn shard(&mut self, shard: ShardIndex) -> Outcome {
         let store = Arc::clone(&self.shared.parts.store);
         for partition in partitions(&store, shard).map_err(|error| error.to_string())? {
-            if self.partition(kind, &store, partition)?.is_break() {
+            if self.partition(&store, partition)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -384,53 +349,27 @@ impl RepairRun<'_> {
         next
     }
 
-    /// Corrects a partition's counters and digest, and replaces its damaged items.
+    /// Corrects a partition's counters and digest.
     fn partition(
         &mut self,
-        kind: RepairKind,
         store: &NodeStore,
         partition: PartitionHash,
     ) -> Result<ControlFlow<()>, String> {
-        let RepairsInner {
-            partition_lock,
-            parts: RepairParts {
-                runtime, shards, ..
-            },
-            ..
-        } = self.shared;
-        let _guard = lock(partition_lock);
-        runtime.block_on(shards.verify_rows(partition.shard(), SegmentSet::of([partition])));
+        let _guard = lock(&self.shared.partition_lock);
+        let audit = match self.audit(store, partition)? {
+            ControlFlow::Continue(Some(audit)) => audit,
+            ControlFlow::Continue(None) => return Ok(ControlFlow::Continue(())),
+            ControlFlow::Break(()) => return Ok(ControlFlow::Break(())),
+        };
 
-        let mut replaced: Vec<SortKey> = Vec::new();
-        loop {
-            let audit = match self.audit(store, partition)? {
-                ControlFlow::Continue(Some(audit)) => audit,
-                ControlFlow::Continue(None) => return Ok(ControlFlow::Continue(())),
-                ControlFlow::Break(()) => return Ok(ControlFlow::Break(())),
-            };
-
-            if replaced.is_empty() {
-                let names = &audit.stored.partition;
-                replaced.clone_from(&audit.damaged);
-                replaced.retain(|sort_key| self.replace_damaged_item(kind, names, sort_key));
-                if !replaced.is_empty() {
-                    // The partition's counters still include the damaged rows.
-                    continue;
-                }
+        if let Some(write) = audit.correction() {
+            if audit.lacks_rows() {
+                self.mark_incomplete(partition.shard())?;
             }
-
-            if let Some(write) = audit.correction() {
-                let lacks_rows = store
-                    .snapshot()
-                    .and_then(|snapshot| audit.lacks_rows(&snapshot, &replaced));
-                if lacks_rows.map_err(|error| error.to_string())? {
-                    self.mark_incomplete(partition.shard())?;
-                }
-                self.correct(write).map_err(|error| error.to_string())?;
-                self.shared.progress.lock().corrected += 1;
-            }
-            return Ok(ControlFlow::Continue(()));
+            self.correct(write).map_err(|error| error.to_string())?;
+            self.shared.progress.lock().corrected += 1;
         }
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Computes a partition's totals from its rows; `None` if it has no rows.
@@ -461,50 +400,6 @@ impl RepairRun<'_> {
             }
         }
         Ok(ControlFlow::Continue(None))
-    }
-
-    /// Replaces a damaged item. Returns whether it is intact now.
-    fn replace_damaged_item(
-        &self,
-        kind: RepairKind,
-        partition: &Partition,
-        sort_key: &SortKey,
-    ) -> bool {
-        let outcome = match kind {
-            RepairKind::Scrub => {
-                let parts = &self.shared.parts;
-                let replaced = parts.replicas.replace_damaged_row(partition, sort_key);
-                parts
-                    .runtime
-                    .block_on(replaced)
-                    .map_err(|error| error.to_string())
-            }
-            RepairKind::Recount | RepairKind::Compact => Err("a scrub replaces it".to_owned()),
-        };
-
-        let Partition { bucket, key, .. } = partition;
-        let name = format!(
-            "item {:?} of partition {:?} in bucket {bucket}",
-            sort_key.as_str(),
-            key.as_str()
-        );
-        let mut progress = self.shared.progress.lock();
-        progress.damaged += 1;
-        match &outcome {
-            Ok(()) => {
-                log::warn!(
-                    "{name} was damaged on the disk, and is replaced with the copy of the other replicas"
-                );
-                progress.replaced += 1;
-            }
-            Err(reason) => {
-                log::error!("{name} is damaged on the disk: {reason}");
-                if progress.left.len() < NAMED_MAX {
-                    progress.left.push(format!("{name}: {reason}"));
-                }
-            }
-        }
-        outcome.is_ok()
     }
 
     /// Marks a shard as incomplete. Rows that its clock covers may be missing, and other replicas
@@ -553,42 +448,9 @@ fn partitions(store: &NodeStore, shard: ShardIndex) -> Result<Vec<PartitionHash>
     Ok(found)
 }
 
-/// How often the reported damage is collected.
-const INTERVAL: Duration = Duration::from_secs(1);
-
-/// The pause between two attempts on the same partition doubles up to this. It begins short,
-/// because the first attempt often comes right after a start, when the other replicas cannot answer
-/// yet.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-
-/// Runs until the runtime ends.
-async fn keep_replacing(repairs: Repairs) {
-    let mut tried: BTreeMap<PartitionHash, (Instant, Duration)> = BTreeMap::new();
-    job::every(INTERVAL, async move || {
-        tried.retain(|_, (at, pause)| at.elapsed() < *pause + PAUSE_MAX);
-        let found = repairs.0.parts.store.tree().damage().take().into_iter();
-        let partitions: BTreeSet<PartitionHash> = found.map(|key| key.partition).collect();
-        for partition in partitions {
-            let pause = match tried.get(&partition) {
-                Some((at, pause)) if at.elapsed() >= *pause => PAUSE_MAX.min(*pause * 2),
-                None if tried.len() < DAMAGED_ITEMS_MAX => INTERVAL,
-                Some(_) | None => continue,
-            };
-            let repairs = repairs.clone();
-            // The outcome for each item is logged there.
-            if let Ok(Err(error)) = blocking::run(move || repairs.repair_partition(partition)).await
-            {
-                log::error!("a partition with damaged items cannot be read: {error}");
-            }
-            tried.insert(partition, (monotonic_now(), pause));
-        }
-    })
-    .await;
-}
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairKind {
-    /// Replaces damaged rows, and corrects counters and digests.
+    /// Reads every item, and corrects counters and digests.
     Scrub,
     /// Corrects counters and digests.
     Recount,
@@ -614,14 +476,8 @@ pub struct RepairProgress {
     pub state: RepairState,
     /// Finished shards. For a compaction, the finished fraction in units of 1/[`SHARD_COUNT`].
     pub shards: usize,
-    /// Items whose rows were damaged.
-    pub damaged: u64,
-    /// Damaged items that were replaced.
-    pub replaced: u64,
     /// Partitions whose counters or digest did not match their rows.
     pub corrected: u64,
-    /// Some of the items that remain damaged, with the reasons.
-    pub left: Vec<String>,
     /// Why the last repair ended early.
     pub failure: Option<String>,
     /// Identifies the thread that runs the repair.
@@ -630,16 +486,12 @@ pub struct RepairProgress {
 
 impl RepairProgress {
     pub(super) fn new(kind: RepairKind, state: RepairState, run: u64) -> RepairProgress {
-        let left = Vec::new();
         let failure = None;
         RepairProgress {
             kind,
             state,
             shards: 0,
-            damaged: 0,
-            replaced: 0,
             corrected: 0,
-            left,
             failure,
             run,
         }
@@ -651,18 +503,16 @@ impl RepairProgress {
             kind,
             state,
             shards,
-            damaged,
-            replaced,
             corrected,
             ..
         } = self;
         match state {
             RepairState::Idle => String::new(),
             RepairState::Running => {
-                format!("{kind} running {shards} {damaged} {replaced} {corrected}\n")
+                format!("{kind} running {shards} {corrected}\n")
             }
             RepairState::Paused => {
-                format!("{kind} paused {shards} {damaged} {replaced} {corrected}\n")
+                format!("{kind} paused {shards} {corrected}\n")
             }
         }
     }
@@ -676,7 +526,7 @@ impl RepairProgress {
             .iter()
             .map(|number| number.parse().ok())
             .collect::<Option<_>>()?;
-        let [shards, damaged, replaced, corrected] = *numbers else {
+        let [shards, corrected] = *numbers else {
             return None;
         };
 
@@ -694,8 +544,6 @@ impl RepairProgress {
 
         Some(RepairProgress {
             shards,
-            damaged,
-            replaced,
             corrected,
             ..RepairProgress::new(kind, state, 0)
         })
@@ -724,8 +572,6 @@ mod tests {
         ] {
             let progress = RepairProgress {
                 shards: 1000,
-                damaged: 3,
-                replaced: 2,
                 corrected: 1,
                 ..RepairProgress::new(kind, state, 0)
             };
@@ -734,10 +580,10 @@ mod tests {
         let over = RepairProgress::new(RepairKind::Scrub, RepairState::Idle, 0);
         assert_eq!(RepairProgress::of_text(&over.to_text()), None);
         for text in [
-            "scrub running 1025 0 0 0",
-            "scrub running 1 0 0",
-            "wash running 1 0 0 0",
-            "scrub idle 1 0 0 0",
+            "scrub running 1025 0",
+            "scrub running 1",
+            "wash running 1 0",
+            "scrub idle 1 0",
         ] {
             assert_eq!(RepairProgress::of_text(text), None, "{text}");
         }

@@ -21,8 +21,7 @@ use troupe_causality::{Context, Item, SeenMarker};
 use troupe_shard::{Shards, Unseen, View};
 use troupe_store::range::KeyRange;
 use troupe_store::readers::Fetch;
-use troupe_store::segments::SegmentSet;
-use troupe_store::{FailureCause, ScannedItem, Snapshot, StoreError, StoreSnapshot, StoredItem};
+use troupe_store::{Snapshot, StoreError, StoreSnapshot, StoredItem};
 
 /// One replica's reply to a read.
 pub struct Vote<T> {
@@ -105,18 +104,7 @@ impl PageReply<'_> {
 
 /// `None` if this replica failed, so that a quorum read uses the others.
 pub(super) fn or_log<T>(reply: Result<T, StoreError>) -> Option<T> {
-    let log = |error: &StoreError| {
-        // After a start, this is expected.
-        let awaits_row_check = match error {
-            StoreError::Unreadable(failure) => {
-                matches!(failure.cause(), FailureCause::RowsNotVerified)
-            }
-            StoreError::Corrupt { .. } => false,
-        };
-        if !awaits_row_check {
-            log::error!("reading from other replicas instead: {error}");
-        }
-    };
+    let log = |error: &StoreError| log::error!("reading from other replicas instead: {error}");
     reply.inspect_err(log).ok()
 }
 
@@ -203,7 +191,8 @@ pub async fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64
     let shard = key.partition.shard();
     let had_vote = shards.may_read(shard);
     let hash = shards
-        .rows(key.partition)?
+        .store()
+        .snapshot()?
         .item(key)?
         .map(|item| item.state_hash());
     Ok(Vote::of(shards, shard, had_vote, hash))
@@ -222,7 +211,7 @@ pub async fn item_state<T>(
     let had_vote = shards.may_read(shard);
     let View {
         snapshot, clock, ..
-    } = shards.view(shard, SegmentSet::of([key.partition]))?;
+    } = shards.view(shard)?;
     let item = item_within(&snapshot, key, bytes_max)?;
     Ok(take(Vote::of(shards, shard, had_vote, (item, clock))))
 }
@@ -266,7 +255,7 @@ pub async fn pages<T>(
     let had_vote = shards.may_read(partition.shard());
     let View {
         snapshot, clock, ..
-    } = shards.view(partition.shard(), SegmentSet::of([partition]))?;
+    } = shards.view(partition.shard())?;
 
     let mut pages = Vec::new();
     let mut omitted = 0_u64;
@@ -364,7 +353,7 @@ pub async fn changed_keys(
     fetch_pages(shards, partition, &[query], &budget)
         .done()
         .await?;
-    let snapshot = shards.rows(partition)?;
+    let snapshot = shards.store().snapshot()?;
     let page = items_page(&snapshot, partition, query, &mut budget)?;
 
     let keys = page
@@ -521,16 +510,7 @@ fn scan_page<'s>(
 
     match query.selection {
         Selection::Range(range) => {
-            let mut damaged = None;
-            let mut visit_row = |sort_key: &'s str, row: ScannedItem<'s>| {
-                let stored = match row {
-                    Ok(stored) => stored,
-                    Err(error) => {
-                        damaged = Some(error);
-                        return ControlFlow::Break(());
-                    }
-                };
-
+            let mut visit_row = |sort_key: &'s str, stored: StoredItem<'s>| {
                 let is_spent = visit(&mut page.items, Cow::Borrowed(sort_key), stored);
                 if is_spent || page.items.len() >= query.items_max {
                     page.upto = Some(Cow::Borrowed(sort_key));
@@ -543,9 +523,6 @@ fn scan_page<'s>(
                 snapshot.scan_items(partition, range, &mut visit_row)?;
             } else {
                 snapshot.scan_items_skipping_runs(partition, range, &mut visit_row)?;
-            }
-            if let Some(error) = damaged {
-                return Err(error);
             }
         }
         Selection::Keys(keys) => {

@@ -15,7 +15,7 @@ mod service;
 mod totals;
 
 pub use origins::{BackupHistory, BucketOrigin, ClusterHistory};
-pub use replicas::{ReplaceRowError, Replicas};
+pub use replicas::Replicas;
 pub use revocation_cache::UserRevocations;
 pub use revocations::item_of as item_of_revocations;
 pub use service::ReplicaService;

@@ -18,7 +18,6 @@ use troupe_quorum::page::items::PageQuery;
 use troupe_quorum::page::partitions::PartitionsPage;
 use troupe_quorum::router::Router;
 use troupe_store::StoreError;
-use troupe_store::segments::SegmentSet;
 use troupe_store::timelines::StoreProgress;
 use troupe_transport::Refusal;
 
@@ -39,12 +38,6 @@ impl<'r> PeerReads<'r> {
     /// Refuses a message that is not a read.
     pub(crate) async fn answer(&self, message: Message<'_>) -> Answer {
         let shards = self.router.shards();
-        if let Some(partition) = message.partition_of_rows() {
-            let segments = SegmentSet::of([partition]);
-            if !shards.is_soon_verified(partition.shard(), segments).await {
-                return Err(Refusal::Busy);
-            }
-        }
 
         match message {
             Message::ItemDigest {

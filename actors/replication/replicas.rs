@@ -4,12 +4,11 @@ use crate::quota::{CallerQuotas, QuotaReservation, QuotaScope, QuotaScopes, Writ
 use crate::revocation_cache::RevocationCache;
 use crate::service::ReplicaService;
 use crate::totals::{self, BucketCount, RangeTotals};
-use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::change_signal::ChangeListener;
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
+use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex};
 use troupe_causality::HistoryStamp;
 use troupe_causality::{Item, SeenMarker};
 use troupe_control::layout::{CurrentLayout, Layout};
@@ -19,12 +18,11 @@ use troupe_polls::poll::ReadSetSubscription;
 use troupe_polls::range_poll::{RangeChanges, marker_renewal};
 use troupe_polls::stamps::fresh_stamp;
 use troupe_quorum::index::IndexPages;
-use troupe_quorum::item_read::core::ReplicaItem;
-use troupe_quorum::item_read::{self, remote_state};
+use troupe_quorum::item_read;
 use troupe_quorum::message::transaction::{OutcomePool, RequestOutcome, TakeKind, Transaction};
 use troupe_quorum::page::items::{ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits};
-use troupe_quorum::repair::{RepairTime, encode};
+use troupe_quorum::repair::RepairTime;
 use troupe_quorum::router::{ReplicaCounts, Router};
 use troupe_quorum::subscription::QuorumSubscription;
 use troupe_quorum::write::Writer;
@@ -564,59 +562,6 @@ impl Replicas {
         !self.router().nearest(&[node]).is_empty()
     }
 
-    /// Replaces this node's row of an item, if it is damaged, by the merged states of all other
-    /// replicas.
-    ///
-    /// # Errors
-    /// [`ReplaceRowError`]: the row stays damaged.
-    pub async fn replace_damaged_row(
-        &self,
-        partition: &Partition,
-        sort_key: &SortKey,
-    ) -> Result<(), ReplaceRowError> {
-        let router = self.router();
-        // Held until the row is stored.
-        let layout = router.layout();
-        let mut others = layout.holders(partition.shard());
-        others.remove(&router.node());
-        if others.is_empty() {
-            return Err(ReplaceRowError::Sole);
-        }
-
-        let key = ItemKey {
-            partition: partition.hash,
-            sort_key: sort_key.clone(),
-        };
-        let votes = join_all(
-            others
-                .into_iter()
-                .map(|node| remote_state(router, node, &key, usize::MAX)),
-        )
-        .await;
-        let votes: Vec<_> = votes
-            .into_iter()
-            .collect::<Option<_>>()
-            .ok_or(ReplaceRowError::Unavailable)?;
-
-        // An incomplete replica may be waiting for this very item, so its state is merged, too. One
-        // replica must be complete.
-        if !votes.iter().any(|vote| vote.counts) {
-            return Err(ReplaceRowError::Incomplete);
-        }
-        let states: Option<Vec<ReplicaItem>> =
-            votes.into_iter().map(|vote| vote.reply.ok()).collect();
-        let merged = states
-            .as_ref()
-            .and_then(ReplicaItem::merge_all)
-            .ok_or(ReplaceRowError::Unavailable)?;
-
-        let states = encode(partition, [(sort_key, &merged)]);
-        let shards = router.shards();
-        Ok(shards
-            .replace_damaged_rows(partition.shard(), states)
-            .await?)
-    }
-
     /// Sends other nodes' writes and transactions to other replicas from now on, and waits for
     /// those that have begun here. A node calls this before it closes its links, so that its stop
     /// leaves no outcome unknown.
@@ -653,21 +598,4 @@ impl Replicas {
     pub fn router(&self) -> &Arc<Router> {
         &self.operations.router
     }
-}
-
-/// A damaged row was not replaced.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReplaceRowError {
-    /// This node is the only replica.
-    #[error("no other node holds a copy of it")]
-    Sole,
-    /// A replica did not answer. It may hold a write that only it and this node acknowledged.
-    #[error("not every other replica answers")]
-    Unavailable,
-    /// No other replica is complete, so all of them may lack the write that this node lost.
-    #[error("every other replica lacks something itself")]
-    Incomplete,
-    /// This node's shard refused the replacement.
-    #[error("{}", .0.with_source())]
-    Write(#[from] WriteError),
 }

@@ -12,7 +12,6 @@ use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_causality::{Context, Item};
 use troupe_store::StoreError;
 use troupe_store::outcomes::{KnownOutcome, TransactionId};
-use troupe_store::segments::SegmentSet;
 
 /// A request of a leader. The order of the variants is the wire format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -97,17 +96,6 @@ impl RegisterRequest {
                 items, ids, heads, ..
             } => !items.is_empty() || !ids.is_empty() || !heads.is_empty(),
             RegisterRequest::Accept { .. } => false,
-        }
-    }
-
-    /// The segments whose items it reads.
-    pub(super) fn segments(&self) -> SegmentSet {
-        match self {
-            RegisterRequest::Prepare { items, heads, .. } => {
-                let of_items = items.iter().map(|item| item.key.partition);
-                SegmentSet::of(of_items.chain(heads.iter().map(|head| head.partition)))
-            }
-            RegisterRequest::Accept { .. } => SegmentSet::NONE,
         }
     }
 }
@@ -368,11 +356,6 @@ impl ShardAcceptor {
     /// Whether the next batch has to store the register.
     pub(super) fn is_dirty(&self) -> bool {
         self.is_dirty
-    }
-
-    /// Has the next batch store the register, because its row is damaged.
-    pub(super) fn mark_dirty(&mut self) {
-        self.is_dirty = true;
     }
 
     /// The newest uncommitted batch that stores the register.

@@ -13,7 +13,6 @@ use super::in_flight::free_if_empty;
 use super::inbox::Inbox;
 use super::published::Publisher;
 use super::request::{ReplyTo, ShardRequest};
-use super::row_check::RowChecker;
 use super::{
     Acceptors, BatchId, Effect, Event, Fence, HeadScan, ItemWrite, PollError, PollId, ProposalId,
     ReadRow, RegisterReply, RegisterRequest, RequestId, ShardCore, Staged, States, Watched,
@@ -43,9 +42,7 @@ use troupe_store::committer::{
     Batch, CommitterHandle, CommitterPermit, Completion, OnPersisted, Owner, PersistError,
     Persisted,
 };
-use troupe_store::integrity::row_check::Repair;
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
-use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
 use troupe_store::{Snapshot, Store, Write, outcomes};
 
@@ -57,8 +54,6 @@ pub(super) struct ShardActor {
     address: Arc<ShardAddress>,
     /// The same mailbox, for the answers of peers.
     peer_answers: Arc<Recipient<PeerAnswered>>,
-    /// The request that waits for the row check. No other is taken meanwhile.
-    paused: Option<Box<ShardRequest>>,
     /// Bytes of the new states that this time slice has produced.
     time_slice_bytes: usize,
     publisher: Publisher,
@@ -90,22 +85,6 @@ struct ShardAddress {
 #[rtype(result = "()")]
 struct Tick;
 
-/// How far the row check of a shard has come.
-#[derive(Message)]
-#[rtype(result = "()")]
-enum RowCheckResult {
-    /// No row is missing, or the loss is recorded on disk.
-    Verified,
-    /// Rows are missing. Committer capacity for the corrections is reserved, unless the committer
-    /// has stopped.
-    RowsMissing {
-        recounts: Vec<Write>,
-        permit: Option<CommitterPermit>,
-    },
-    /// The repair could not be stored.
-    Failed,
-}
-
 /// Gives the actor its queued requests. actix polls it after the mailbox.
 struct InboxTask(Inbox);
 
@@ -124,23 +103,8 @@ pub(super) struct ShardServices {
     /// The committer that commits to `store`.
     pub(super) committer: CommitterHandle,
     pub(super) poller_gauge: Arc<AtomicUsize>,
-    pub(super) row_checker: Arc<RowChecker>,
     pub(super) change_logs: Arc<ChangeLogs>,
     pub(super) time: ClusterClock,
-}
-
-impl RowCheckResult {
-    fn after_repair(
-        row_checker: &RowChecker,
-        shard: ShardIndex,
-        is_stored: bool,
-    ) -> RowCheckResult {
-        if !is_stored {
-            return RowCheckResult::Failed;
-        }
-        row_checker.set_verified(shard, SegmentSet::ALL);
-        RowCheckResult::Verified
-    }
 }
 
 impl ShardAddress {
@@ -185,18 +149,13 @@ impl ActorFuture<ShardActor> for InboxTask {
     ) -> Poll<()> {
         shard.time_slice_bytes = 0;
         for _ in 0..Knob::ShardYieldMessages.or(SHARD_YIELD_MESSAGES) {
-            // The result of the row check comes through the mailbox, so this is polled again after
-            // it.
-            if shard.paused.is_some() {
-                return Poll::Pending;
-            }
             let Some(request) = ready!(self.0.poll_next(task)) else {
                 return Poll::Ready(());
             };
 
             let account = request.account();
             let before = shard.time_slice_bytes;
-            shard.handle(request, ctx);
+            shard.handle_request(*request);
             self.0.charge(account, shard.time_slice_bytes - before);
             if shard.time_slice_bytes >= SHARD_YIELD_BYTES {
                 break;
@@ -207,28 +166,6 @@ impl ActorFuture<ShardActor> for InboxTask {
         // another thread has woken.
         ctx.wait(tokio::task::yield_now().into_actor(shard));
         Poll::Pending
-    }
-}
-
-impl Message for ShardRequest {
-    type Result = ();
-}
-
-impl Handler<Box<ShardRequest>> for ShardActor {
-    type Result = ();
-
-    fn handle(&mut self, request: Box<ShardRequest>, _: &mut Context<Self>) {
-        let due = self
-            .services
-            .row_checker
-            .due(self.shard, || request.segments());
-        if matches!(*request, ShardRequest::RepairRows(_)) {
-            self.verify_rows_first(request, None);
-        } else if !due.is_empty() {
-            self.verify_rows_first(request, Some(due));
-        } else {
-            self.handle_request(*request);
-        }
     }
 }
 
@@ -263,26 +200,6 @@ impl Handler<Tick> for ShardActor {
     }
 }
 
-impl Handler<RowCheckResult> for ShardActor {
-    type Result = ();
-
-    fn handle(&mut self, result: RowCheckResult, _: &mut Context<Self>) {
-        match result {
-            RowCheckResult::Verified => {
-                if let Some(request) = self.paused.take() {
-                    self.handle_request(*request);
-                }
-            }
-            RowCheckResult::RowsMissing { recounts, permit } => {
-                self.permit = permit;
-                self.record_missing_rows(recounts);
-            }
-            // Dropping the paused request fails it. The next request starts a new check.
-            RowCheckResult::Failed => self.paused = None,
-        }
-    }
-}
-
 impl ShardActor {
     /// Returns the shard's queue, which takes requests at once, and a function that starts the
     /// actor on the thread that calls it. The actor runs until that thread stops. Requests that are
@@ -310,7 +227,6 @@ impl ShardActor {
                 sender,
                 peer_answers: Arc::new(actor.clone().recipient()),
                 address: Arc::new(ShardAddress { actor, change_logs }),
-                paused: None,
                 time_slice_bytes: 0,
                 publisher,
                 requests: BTreeMap::new(),
@@ -372,11 +288,6 @@ impl ShardActor {
                 }
                 Err(error) => answer.send(Err(error)),
             },
-            ShardRequest::Replace { states, answer } => {
-                let staged =
-                    self.with_rows(0, |core, read| core.stage_replacement(now, &states, read));
-                self.submit(staged, answer, None);
-            }
             ShardRequest::Remove { why, rows, answer } => {
                 let staged =
                     self.with_rows(0, |core, read| core.stage_removal(now, why, &rows, read));
@@ -404,10 +315,6 @@ impl ShardActor {
                 marker,
                 answer,
             } => send(answer, self.core.changes(now, partition, &range, &marker)),
-            // Their work was done before they came here, by `verify_rows_first`.
-            ShardRequest::VerifyRows(_, answer) | ShardRequest::RepairRows(answer) => {
-                send(answer, ());
-            }
         }
     }
 
@@ -655,64 +562,6 @@ impl ShardActor {
                 self.step(Event::StoreRow);
             }
         }
-    }
-
-    /// Runs the row check before `request` relies on absent rows. Later requests wait as well. The
-    /// whole shard is checked if `segments` is `None` or has a fault.
-    fn verify_rows_first(&mut self, request: Box<ShardRequest>, segments: Option<SegmentSet>) {
-        self.paused = Some(request);
-        let ShardServices {
-            store,
-            committer,
-            row_checker,
-            ..
-        } = self.services.clone();
-        let shard = self.shard;
-
-        self.send_to_self(async move {
-            if let Some(segments) = segments
-                && row_checker
-                    .verify(Arc::clone(&store), shard, segments)
-                    .await
-            {
-                return RowCheckResult::Verified;
-            }
-
-            let stored = match row_checker.plan_repair(store, shard).await {
-                None => Ok(()),
-                Some(Repair {
-                    is_loss: false,
-                    writes,
-                }) => committer.store(Owner::Repair, writes).await,
-                // A loss goes through the core, which stores it together with its cleared clock.
-                Some(Repair {
-                    is_loss: true,
-                    writes: recounts,
-                }) => {
-                    let bytes = recounts.iter().map(Write::bytes).sum();
-                    let permit = committer.reserve_next(bytes).await.ok();
-                    return RowCheckResult::RowsMissing { recounts, permit };
-                }
-            };
-            RowCheckResult::after_repair(&row_checker, shard, stored.is_ok())
-        });
-    }
-
-    /// The shard may be used again once the loss is recorded on disk.
-    fn record_missing_rows(&mut self, recounts: Vec<Write>) {
-        let (answer, stored) = oneshot::channel();
-        let request = self.add_pending(PendingReply {
-            answer: answer.into(),
-            timing: None,
-            item_versions: Vec::new(),
-        });
-        self.step(Event::RowsMissing { request, recounts });
-
-        let row_checker = Arc::clone(&self.services.row_checker);
-        let shard = self.shard;
-        self.send_to_self(async move {
-            RowCheckResult::after_repair(&row_checker, shard, matches!(stored.await, Ok(Ok(_))))
-        });
     }
 
     /// Runs `work` beside the actor, and puts its result into the mailbox.

@@ -174,8 +174,7 @@ impl ChangeLogs {
             | Write::EmptyChange
             | Write::PutAdoptedHistory(_)
             | Write::RaiseFormat(_)
-            | Write::Recount { .. }
-            | Write::Rebuild { .. } => None,
+            | Write::Recount { .. } => None,
         });
 
         // Each run of items of one bucket takes one lock and sends one signal.

@@ -169,7 +169,7 @@ mod tests {
         assert!(replica.status().may_vote());
     }
 
-    /// Regression: a shard whose row check failed during its removal refused to remove any further
+    /// Regression: a shard that lost rows during its removal refused to remove any further
     /// row.
     #[test]
     fn nothing_interrupts_a_removal() {

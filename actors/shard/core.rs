@@ -40,7 +40,7 @@ use troupe_store::committer::PersistError;
 use troupe_store::range::KeyRange;
 use troupe_store::schedule::ScheduleKey;
 use troupe_store::totals::Growth;
-use troupe_store::{Epoch, SerialNumber, ShardMeta, ShardState, StoreError, StoredItem, Write};
+use troupe_store::{Epoch, SerialNumber, ShardMeta, ShardState, StoredItem, Write};
 
 /// The decisions of one shard.
 ///
@@ -118,13 +118,8 @@ impl ShardCore {
         }
     }
 
-    /// Restores the stored register of a shard that was just opened; `None` if its row is damaged.
-    /// What the replica had promised is then lost, so it has to be compared with the others.
-    pub(crate) fn restore_register(&mut self, stored: Option<Register>) {
-        let Some(stored) = stored else {
-            self.acceptor.mark_dirty();
-            return self.completeness.apply(Transition::DataLost);
-        };
+    /// Restores the stored register of a shard that was just opened.
+    pub(crate) fn restore_register(&mut self, stored: Register) {
         self.clock.finished_up_to(stored.finished_time());
         self.acceptor = ShardAcceptor::new(stored);
     }
@@ -143,7 +138,7 @@ impl ShardCore {
                 outcome: Err(error),
             } => self.refused(batch, &error, &mut effects),
             Event::StoreRow if self.has_row_to_store() => {
-                self.persist(Vec::new(), self.local_batch(None), &mut effects);
+                self.persist(Vec::new(), self.local_batch(), &mut effects);
             }
             Event::StoreRow => {}
 
@@ -169,10 +164,6 @@ impl ShardCore {
             }
             Event::Transition(transition) => self.transition(transition),
             Event::Distrusted => self.reset(Completeness::lose_clock),
-            Event::RowsMissing { request, recounts } => {
-                self.reset(Completeness::lose_clock);
-                self.persist(recounts, self.local_batch(Some(request)), &mut effects);
-            }
 
             Event::AllowCollection {
                 upto,
@@ -438,22 +429,7 @@ impl ShardCore {
         states: &States,
         read: ReadRow<'_, '_>,
     ) -> Result<Staged, WriteError> {
-        self.merge_states(now, states, false, None, read)
-    }
-
-    /// Like [`ShardCore::stage_merge`], but replaces rows that are damaged. Each state must be
-    /// filled, and must be the merge of *all* other replicas of the item: a single one may lack a
-    /// write that this replica and a third one acknowledged.
-    ///
-    /// # Errors
-    /// As [`ShardCore::stage_merge`].
-    pub fn stage_replacement(
-        &mut self,
-        now: WallMs,
-        states: &States,
-        read: ReadRow<'_, '_>,
-    ) -> Result<Staged, WriteError> {
-        self.merge_states(now, states, true, None, read)
+        self.merge_states(now, states, None, read)
     }
 
     /// Stages the states that a leader has decided. They are merged, and the whole results go to
@@ -470,7 +446,7 @@ impl ShardCore {
         read: ReadRow<'_, '_>,
     ) -> Result<Staged, WriteError> {
         self.admit_write(&layout)?;
-        let mut staged = self.merge_states(now, states, false, Some(layout), read)?;
+        let mut staged = self.merge_states(now, states, Some(layout), read)?;
         staged.batch.quorum.require_majority();
         Ok(staged)
     }
@@ -529,7 +505,7 @@ impl ShardCore {
         let reply = match request {
             // A sole replica is a majority, so whatever it accepts is chosen.
             RegisterRequest::Accept { id, proposal, .. } if is_sole && register.accepted == *id => {
-                let merged = self.merge_states(now, &proposal.states, false, None, read)?;
+                let merged = self.merge_states(now, &proposal.states, None, read)?;
                 staged = Staged {
                     after: merged.after.max(staged.after),
                     ..merged
@@ -713,12 +689,7 @@ impl ShardCore {
             let uncommitted = self.uncommitted(key);
             let old = match &uncommitted {
                 Some(encoded) => decode_uncommitted(encoded),
-                None => match read(key) {
-                    // The read has reported the row. Once it is replaced, a later pass finds it
-                    // again.
-                    Err(StoreError::Corrupt { .. }) => continue,
-                    row => row?.unwrap_or_default().item,
-                },
+                None => read(key)?.unwrap_or_default().item,
             };
 
             let mut new = old.clone();
@@ -737,7 +708,7 @@ impl ShardCore {
                 &old,
                 &new,
             );
-            // An item row that was lost or replaced has left its rows in the schedule.
+            // The due row is removed in any case, so that every pass makes progress.
             if at.is_due(upto) {
                 put.unschedule(*at);
             }
@@ -907,7 +878,6 @@ impl ShardCore {
         &mut self,
         now: WallMs,
         states: &States,
-        replaces_damaged_rows: bool,
         layout: Option<Layout>,
         read: ReadRow<'_, '_>,
     ) -> Result<Staged, WriteError> {
@@ -935,18 +905,7 @@ impl ShardCore {
                     changed: SerialNumber(self.dots.newest_time()),
                     item: decode_uncommitted(encoded),
                 },
-                None => match read(&key) {
-                    // Merge without this replica's clock, which would declare dead whatever the
-                    // damaged row held.
-                    Err(StoreError::Corrupt { .. }) if replaces_damaged_rows => {
-                        let mut new = Item::empty();
-                        self.merge_item(&mut new, first, &Context::empty(), &states.clock);
-                        let old = StoredItem::default();
-                        self.put_merged(now, state, key, &old, &new, &mut staged)?;
-                        continue;
-                    }
-                    row => row?.unwrap_or_default(),
-                },
+                None => read(&key)?.unwrap_or_default(),
             };
 
             let mut new = old.item.clone();
@@ -1157,12 +1116,8 @@ impl ShardCore {
     }
 
     /// A batch that changes no item and needs no other replica.
-    fn local_batch(&self, request: Option<RequestId>) -> InFlightBatch {
-        InFlightBatch::new(
-            request,
-            self.fence,
-            Quorum::new(self.node, self.shard, None),
-        )
+    fn local_batch(&self) -> InFlightBatch {
+        InFlightBatch::new(None, self.fence, Quorum::new(self.node, self.shard, None))
     }
 
     /// Hands a batch to the committer, together with the shard's row if that is out of date.

@@ -43,18 +43,10 @@ pub enum Event {
     RoundStored(RoundEnd),
     /// A report that may change whether this replica is complete.
     Transition(Transition),
-    /// The shard's row is damaged, or rows that the shard stored are missing. The replica drops its
+    /// A salvage or a recount found that rows of the shard are missing. The replica drops its
     /// clock, which would declare the missing values dead, and has to be compared with every other
     /// replica.
     Distrusted,
-    /// Like [`Event::Distrusted`], for missing rows that their partitions' counters and digests
-    /// still include. The request is answered once the corrections are stored. Until then the
-    /// digests claim rows that are gone.
-    RowsMissing {
-        request: RequestId,
-        /// The corrections of the partitions.
-        recounts: Vec<Write>,
-    },
     /// A pass of tombstone collection has ended. The next pass may remove more
     /// ([`super::Removal::Collected`]).
     AllowCollection {

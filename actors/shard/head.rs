@@ -60,10 +60,8 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
             .snapshot
             .scan_items_skipping_runs(partition, range, &mut |key, row| {
                 // A row beyond the limit fails the scan, as an unreadable one does.
-                let item = row
-                    .ok()
-                    .map(|row| row.item)
-                    .filter(|_| *cost <= Knob::HeadScanCost.or(HEAD_SCAN_COST_MAX));
+                let item =
+                    Some(row.item).filter(|_| *cost <= Knob::HeadScanCost.or(HEAD_SCAN_COST_MAX));
                 *cost += ITEM_COST + item.as_ref().map_or(0, Item::encoded_bytes);
 
                 if let Some(tombstone) = item.as_ref().filter(|item| item.is_tombstone()) {

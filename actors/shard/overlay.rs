@@ -51,8 +51,7 @@ impl Overlay {
                 | Write::EmptyChange
                 | Write::PutAdoptedHistory(_)
                 | Write::RaiseFormat(_)
-                | Write::Recount { .. }
-                | Write::Rebuild { .. } => continue,
+                | Write::Recount { .. } => continue,
             };
 
             let key = ItemKey {

@@ -20,7 +20,6 @@ use troupe_causality::SeenMarker;
 use troupe_control::layout::Layout;
 use troupe_store::range::KeyRange;
 use troupe_store::schedule::ScheduleKey;
-use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
 use troupe_transport::{Transport, wait_for_peers};
 
@@ -56,8 +55,6 @@ pub(super) enum ShardRequest {
         reply: oneshot::Sender<RegisterReply>,
         answer: ReplyTo,
     },
-    /// A merge that replaces damaged rows.
-    Replace { states: States, answer: ReplyTo },
     /// Remove rows, and answer once they are gone from the disk.
     Remove {
         why: Removal,
@@ -91,10 +88,6 @@ pub(super) enum ShardRequest {
         marker: SeenMarker,
         answer: oneshot::Sender<Result<Changes, PollError>>,
     },
-    /// Answer once these segments are verified.
-    VerifyRows(SegmentSet, oneshot::Sender<()>),
-    /// Check the whole shard, repair it if it has a fault, and answer.
-    RepairRows(oneshot::Sender<()>),
 }
 
 impl ShardRequest {
@@ -108,33 +101,6 @@ impl ShardRequest {
             timing.account()
         } else {
             None
-        }
-    }
-
-    /// The segments in which it relies on the stored rows, and on what the shard clock implies
-    /// about absent ones.
-    pub(super) fn segments(&self) -> SegmentSet {
-        match self {
-            ShardRequest::Write { writes, .. } | ShardRequest::Check { writes, .. } => {
-                ItemWrite::segments(writes)
-            }
-            ShardRequest::Merge { states, .. } | ShardRequest::Replace { states, .. } => {
-                states.segments()
-            }
-            ShardRequest::Decided { states, .. } => states.segments(),
-            ShardRequest::Register { request, .. } => request.segments(),
-            ShardRequest::Remove { rows, .. } => {
-                SegmentSet::of(rows.iter().map(|(partition, _)| partition.hash))
-            }
-            ShardRequest::Expire { rows, .. } => {
-                SegmentSet::of(rows.iter().map(|row| row.item.partition))
-            }
-            ShardRequest::Changes { partition, .. } => SegmentSet::of([*partition]),
-            ShardRequest::VerifyRows(segments, _) => *segments,
-            ShardRequest::RepairRows(_)
-            | ShardRequest::Replica { .. }
-            | ShardRequest::Subscribe { .. }
-            | ShardRequest::Unsubscribe(_) => SegmentSet::NONE,
         }
     }
 }

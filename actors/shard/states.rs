@@ -8,7 +8,6 @@ use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item};
 use troupe_store::Write;
 use troupe_store::outcomes::Outcomes;
-use troupe_store::segments::SegmentSet;
 
 /// The state of one item, stripped by the clock that travels with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -108,10 +107,6 @@ impl States {
             items,
             outcomes: Outcomes::default(),
         }
-    }
-
-    pub(super) fn segments(&self) -> SegmentSet {
-        SegmentSet::of(self.items.iter().map(|state| state.partition.hash))
     }
 
     /// The states with their decoded items, sorted by key. Several states of one item keep their

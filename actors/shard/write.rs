@@ -10,7 +10,6 @@ use troupe_base::limits::{QUOTA_FREE_SIBLINGS_MAX, TOKEN_WRITERS_MAX};
 use troupe_causality::{Context, Dot, ETag, Expiry, Item, Value};
 use troupe_control::layout::Layout;
 use troupe_store::partition::PartitionDelta;
-use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -118,11 +117,6 @@ impl Condition {
 }
 
 impl ItemWrite {
-    /// The segments that writes of one shard lie in.
-    pub fn segments(writes: &[ItemWrite]) -> SegmentSet {
-        SegmentSet::of(writes.iter().map(|write| write.partition.hash))
-    }
-
     pub fn key(&self) -> ItemKey {
         ItemKey {
             partition: self.partition.hash,

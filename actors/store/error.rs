@@ -20,7 +20,7 @@ pub enum StoreError {
     /// The environment could not be read.
     #[error("the store cannot be read: {0}")]
     Unreadable(#[source] Failure),
-    /// A row does not match its keyspace's layout.
+    /// A row cannot be decoded, or contradicts another row.
     #[error("a row of keyspace `{keyspace}` is corrupt: key {key}")]
     Corrupt {
         keyspace: &'static str,
@@ -119,9 +119,6 @@ pub enum FailureCause {
     /// A record did not fit into the journal although its space was checked.
     #[error("a record did not fit into the space that was free in the journal")]
     JournalSpace,
-    /// The shard's rows have not been verified yet.
-    #[error("its rows have not been verified since the start")]
-    RowsNotVerified,
     /// A probe would have had to wait for the disk.
     #[error("a page is not in memory")]
     NotInMemory,
@@ -138,9 +135,6 @@ pub enum FailureCause {
         /// The row's key in hex, with a sort key as text.
         key: String,
     },
-    /// A row of the control plane has changed or is missing.
-    #[error("the rows of buckets, keys and the layout in `data.mdb` are damaged: {DAMAGE_ADVICE}")]
-    ControlDamaged,
     /// A row in which the tree records its journal has changed or is missing.
     #[error("the record of the journal in `data.mdb` is damaged: {DAMAGE_ADVICE}")]
     MarkDamaged,

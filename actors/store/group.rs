@@ -15,8 +15,6 @@ pub(crate) struct CommitGroup<'w> {
     pub(crate) items: Vec<ItemChange<'w>>,
     /// The summed delta of each partition, ascending by bucket and key. Zero deltas are omitted.
     pub(crate) partitions: Vec<(&'w Partition, PartitionDelta)>,
-    /// The shards to rebuild, each with the partitions that only the index names.
-    pub(crate) rebuilds: BTreeMap<ShardIndex, &'w [Partition]>,
     /// The new rows of shards.
     pub(crate) shards: BTreeMap<ShardIndex, &'w ShardMeta>,
     /// The new registers of shards, encoded.
@@ -78,7 +76,6 @@ impl<'w> CommitGroup<'w> {
         let mut group = CommitGroup {
             items: Vec::new(),
             partitions: Vec::new(),
-            rebuilds: BTreeMap::new(),
             shards: BTreeMap::new(),
             registers: BTreeMap::new(),
             outcomes: Vec::new(),
@@ -126,7 +123,6 @@ impl<'w> CommitGroup<'w> {
                     changes.push((change, partition, *delta));
                 }
                 Write::Recount { partition, delta } => recounts.push((partition, *delta)),
-                Write::Rebuild { shard, unnamed } => _ = group.rebuilds.insert(*shard, unnamed),
                 Write::PutAdoptedHistory(content) => group.adopted_history = Some(content),
                 Write::EmptyChange => group.is_change = true,
                 Write::RaiseFormat(version) => group.format = group.format.max(Some(*version)),

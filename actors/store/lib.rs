@@ -186,14 +186,6 @@ pub enum Write {
         /// The counted state minus the stored state.
         delta: PartitionDelta,
     },
-    /// Rebuilds the rows of a shard's partitions, its digests and its totals from its items, before
-    /// the other writes of the commit. The commit reads the whole shard. Missing items leave no
-    /// trace afterwards.
-    Rebuild {
-        shard: ShardIndex,
-        /// Its partitions that have lost their row in the names, but not in the index.
-        unnamed: Vec<Partition>,
-    },
     /// Raises the store to this format version, unless it has it. Older programs refuse the store
     /// from then on. This precedes the other writes of the commit, and may stay if they fail.
     RaiseFormat(FormatVersion),
@@ -269,8 +261,7 @@ impl Write {
             | Write::Recount { .. }
             | Write::PutAdoptedHistory(_)
             | Write::EmptyChange
-            | Write::RaiseFormat(_)
-            | Write::Rebuild { .. } => false,
+            | Write::RaiseFormat(_) => false,
         }
     }
 
@@ -297,9 +288,6 @@ impl Write {
             Write::PutRegister { register, .. } => register.len(),
             Write::Outcomes { added, purged, .. } => added.bytes() + size_of_val(&purged[..]),
             Write::Recount { partition, .. } => partition.key.as_str().len(),
-            Write::Rebuild { unnamed, .. } => {
-                unnamed.iter().map(|named| named.key.as_str().len()).sum()
-            }
             Write::PutControl { key, value, .. } => key.len() + value.len(),
         }
     }
@@ -397,14 +385,11 @@ pub fn prefetch_writes<'w>(
 /// Keys and values of the control plane, ascending by key.
 pub type ControlRows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// An item visited by a scan, or [`StoreError::Corrupt`] if its row is damaged. The scan continues
-/// after it.
-pub type ScannedItem<'s> = Result<StoredItem<'s>, StoreError>;
-
 /// A consistent view of a store.
 ///
-/// A damaged item row is reported as [`StoreError::Corrupt`]: the item's state is unknown here, and
-/// another replica's may replace it.
+/// A read returns the right rows or fails. If a row cannot be decoded or contradicts another row,
+/// the read reports it to [`rows::RowView::report_damage`] and fails with [`StoreError::Corrupt`].
+/// A caller must never treat an error as an absent row or as the end of a range.
 pub trait Snapshot {
     /// One item; `None` if it has no row.
     fn item(&self, key: &ItemKey) -> Result<Option<Item<'_>>, StoreError> {
@@ -418,36 +403,36 @@ pub trait Snapshot {
     /// from the snapshot, so a page can be kept without copying values.
     ///
     /// # Errors
-    /// [`StoreError`]; a damaged row is passed to `visit` instead.
+    /// [`StoreError`]. The items that were visited before the error are incomplete.
     fn scan_items<'s>(
         &'s self,
         partition: PartitionHash,
         range: &KeyRange,
-        visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
     /// Like [`Snapshot::scan_items`], but skips all but the first few tombstones of each long run
     /// of them. Every item that holds a value is visited.
     ///
     /// # Errors
-    /// [`StoreError`]; a damaged row is passed to `visit` instead.
+    /// [`StoreError`]. The items that were visited before the error are incomplete.
     fn scan_items_skipping_runs<'s>(
         &'s self,
         partition: PartitionHash,
         range: &KeyRange,
-        visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
     /// Visits a segment's items after `after`, by partition hash and sort key, until `visit`
     /// breaks.
     ///
     /// # Errors
-    /// [`StoreError`]; a damaged row is passed to `visit` instead.
+    /// [`StoreError`]. The items that were visited before the error are incomplete.
     fn scan_segment<'s>(
         &'s self,
         segment: Segment,
         after: Option<&ItemKey>,
-        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         self.scan_segments(segment..=segment, after, visit)
     }
@@ -456,26 +441,32 @@ pub trait Snapshot {
     /// than many short ones.
     ///
     /// # Errors
-    /// [`StoreError`]; a damaged row is passed to `visit` instead.
+    /// [`StoreError`]. The items that were visited before the error are incomplete.
     fn scan_segments<'s>(
         &'s self,
         segments: RangeInclusive<Segment>,
         after: Option<&ItemKey>,
-        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
     /// Like [`Snapshot::scan_segment`], for a whole shard.
     ///
     /// # Errors
-    /// [`StoreError`]; a damaged row is passed to `visit` instead.
+    /// [`StoreError`]. The items that were visited before the error are incomplete.
     fn scan_shard<'s>(
         &'s self,
         shard: ShardIndex,
-        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
     /// The partition with this hash, if it has any row, tombstones included.
     fn partition(&self, hash: PartitionHash) -> Result<Option<StoredPartition>, StoreError>;
+
+    /// The bucket and key of a partition in which the caller has found an item, in this snapshot.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] if they are not stored; [`StoreError::Unreadable`].
+    fn partition_of_item(&self, hash: PartitionHash) -> Result<Partition, StoreError>;
 
     /// Visits a segment's non-empty partitions after `after`, by hash, until `visit` breaks.
     fn scan_segment_partitions(
@@ -505,7 +496,7 @@ pub trait Snapshot {
     /// until `visit` breaks.
     ///
     /// # Errors
-    /// [`StoreError::Unreadable`].
+    /// [`StoreError`].
     fn scan_due<'s>(
         &'s self,
         after: Option<&ScheduleKey>,
@@ -520,6 +511,10 @@ pub trait Snapshot {
     fn is_scheduled(&self, key: &ScheduleKey) -> Result<bool, StoreError>;
 
     /// A shard's metadata; `None` before its first write.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] also if a salvage has marked the shard as having lost data. That mark
+    /// is not reported as damage.
     fn shard_meta(&self, shard: ShardIndex) -> Result<Option<ShardMeta>, StoreError>;
 
     /// A shard's encoded register; `None` before its first transaction.

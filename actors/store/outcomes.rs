@@ -6,7 +6,7 @@
 
 use super::StoreError;
 use super::keys::outcomes as rows;
-use super::rows::{Keyspace, RowBounds, RowView};
+use super::rows::{Keyspace, RowBounds, RowView, damaged};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ pub struct TransactionId {
 pub enum KnownOutcome {
     /// It has never stored an outcome for it.
     Unseen,
-    /// It may have stored one, which is purged or damaged.
+    /// It may have stored one, which is purged or lost.
     Forgotten,
     Recorded(ByteBuf),
 }
@@ -150,29 +150,24 @@ impl OutcomeSpan {
 /// What the store knows about an id.
 ///
 /// # Errors
-/// [`StoreError::Unreadable`].
+/// [`StoreError`].
 pub fn lookup(
     view: &impl RowView,
     shard: ShardIndex,
     id: TransactionId,
 ) -> Result<KnownOutcome, StoreError> {
     let key = key(shard, id);
-    Ok(
-        match view
-            .row(Keyspace::Outcomes, &key)?
-            .map(|row| rows::decode(&key, row))
-        {
-            Some(Some(outcome)) => KnownOutcome::Recorded(ByteBuf::from(outcome)),
-            None if !forgotten(view, shard)?.covers(id) => KnownOutcome::Unseen,
-            Some(None) | None => KnownOutcome::Forgotten,
-        },
-    )
+    Ok(match view.row(Keyspace::Outcomes, &key)? {
+        Some(row) => KnownOutcome::Recorded(ByteBuf::from(decode(view, &key, row)?)),
+        None if forgotten(view, shard)?.covers(id) => KnownOutcome::Forgotten,
+        None => KnownOutcome::Unseen,
+    })
 }
 
 /// The time of the newest id that a shard has recorded or forgotten; `None` if there is none.
 ///
 /// # Errors
-/// [`StoreError::Unreadable`].
+/// [`StoreError`].
 pub fn newest_ms(view: &impl RowView, shard: ShardIndex) -> Result<Option<u64>, StoreError> {
     let all = OutcomeSpan {
         after: None,
@@ -182,7 +177,10 @@ pub fn newest_ms(view: &impl RowView, shard: ShardIndex) -> Result<Option<u64>, 
         .range(Keyspace::Outcomes, all.bounds(shard), true)?
         .next()
         .transpose()?;
-    let recorded = last.map(|(key, _)| id_of(key).map_or(u64::MAX, |id| id.time_ms));
+    let recorded = last
+        .map(|(key, _)| id_of(view, key))
+        .transpose()?
+        .map(|id| id.time_ms);
     Ok(recorded.max(forgotten(view, shard)?.0.last().map(|(_, last)| *last)))
 }
 
@@ -190,7 +188,7 @@ pub fn newest_ms(view: &impl RowView, shard: ShardIndex) -> Result<Option<u64>, 
 /// page ends with the outcome that reaches one of the limits.
 ///
 /// # Errors
-/// [`StoreError::Unreadable`].
+/// [`StoreError`].
 pub fn page(
     view: &impl RowView,
     shard: ShardIndex,
@@ -209,15 +207,10 @@ pub fn page(
             return Ok((page, true));
         }
         let (key, row) = row?;
-        let Some(id) = id_of(key) else { continue };
-        // A damaged outcome counts as forgotten: its request must not look new.
-        match rows::decode(key, row) {
-            Some(outcome) => {
-                bytes += outcome.len();
-                page.recorded.push((id, ByteBuf::from(outcome)));
-            }
-            None => page.forgotten.insert(id),
-        }
+        let outcome = decode(view, key, row)?;
+        bytes += outcome.len();
+        page.recorded
+            .push((id_of(view, key)?, ByteBuf::from(outcome)));
     }
     Ok((page, false))
 }
@@ -225,7 +218,7 @@ pub fn page(
 /// The first `rows_max` ids of a span.
 ///
 /// # Errors
-/// [`StoreError::Unreadable`].
+/// [`StoreError`].
 pub fn ids(
     view: &impl RowView,
     shard: ShardIndex,
@@ -234,7 +227,7 @@ pub fn ids(
 ) -> Result<Vec<TransactionId>, StoreError> {
     let found = view.range(Keyspace::Outcomes, span.bounds(shard), false)?;
     found
-        .filter_map(|row| row.map(|(key, _)| id_of(key)).transpose())
+        .map(|row| id_of(view, row?.0))
         .take(rows_max)
         .collect()
 }
@@ -274,32 +267,31 @@ pub(crate) fn changed_rows(
     Ok(changed)
 }
 
-/// A damaged row counts as empty. Old ids are then refused by the other replicas' rows, and by the
-/// leader's clock.
 fn forgotten(view: &impl RowView, shard: ShardIndex) -> Result<ForgottenIds, StoreError> {
     let key = rows::forgotten_key(shard);
-    let spans = view
-        .row(Keyspace::Outcomes, &key)?
-        .and_then(|row| rows::decode(&key, row));
-    Ok(spans
-        .and_then(|spans| postcard::from_bytes(spans).ok())
-        .unwrap_or_default())
+    let Some(row) = view.row(Keyspace::Outcomes, &key)? else {
+        return Ok(ForgottenIds::default());
+    };
+    postcard::from_bytes(decode(view, &key, row)?).map_err(|_| damaged(view, rows::NAME, &key))
+}
+
+fn decode<'r>(view: &impl RowView, key: &[u8], row: &'r [u8]) -> Result<&'r [u8], StoreError> {
+    rows::decode(key, row).ok_or_else(|| damaged(view, rows::NAME, key))
 }
 
 fn key(shard: ShardIndex, id: TransactionId) -> Vec<u8> {
     rows::key(shard, id.time_ms, &id.hash)
 }
 
-fn id_of(key: &[u8]) -> Option<TransactionId> {
-    rows::split_key(key).map(|(time_ms, hash)| TransactionId { time_ms, hash })
+fn id_of(view: &impl RowView, key: &[u8]) -> Result<TransactionId, StoreError> {
+    let (time_ms, hash) = rows::split_key(key).ok_or_else(|| damaged(view, rows::NAME, key))?;
+    Ok(TransactionId { time_ms, hash })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rows::RowChange;
-    use crate::tests::{MemoryTree, memory_store};
-    use crate::tree::Tree;
+    use crate::tests::memory_store;
     use crate::{Store, Write};
     use proptest::prelude::*;
 
@@ -375,28 +367,6 @@ mod tests {
             assert_eq!(known, [KnownOutcome::Forgotten, KnownOutcome::Unseen, last]);
             assert_eq!(newest_ms(&view, shard()), Ok(Some(30)));
         }
-    }
-
-    #[test]
-    fn a_damaged_outcome_counts_as_forgotten_and_is_purged_like_any_other() {
-        let tree = MemoryTree::default();
-        let key = key(shard(), id(5));
-        let row = RowChange {
-            keyspace: Keyspace::Outcomes,
-            key: &key,
-            value: Some(b"damaged"),
-        };
-        tree.apply(&mut [row].into_iter()).unwrap();
-        let view = tree.view().unwrap();
-        assert_eq!(lookup(&view, shard(), id(5)), Ok(KnownOutcome::Forgotten));
-        assert!(
-            page(&view, shard(), ALL, 9, 99)
-                .unwrap()
-                .0
-                .forgotten
-                .covers(id(5))
-        );
-        assert_eq!(ids(&view, shard(), ALL, 9), Ok(vec![id(5)]));
     }
 
     #[test]

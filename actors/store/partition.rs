@@ -11,11 +11,8 @@
 
 pub use super::digest::item_digest;
 
-use super::range::KeyRange;
-use super::{Snapshot, StoreError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 use troupe_base::ids::{Partition, PartitionHash, SortKey};
 use troupe_causality::{Expiry, Item};
 
@@ -70,21 +67,6 @@ impl PartitionState {
             stored_bytes: stored_bytes(sort_key, item),
             tombstone_bytes: tombstone_bytes(sort_key, item),
         }
-    }
-
-    /// Counts the intact items of a partition.
-    pub(crate) fn count(
-        view: &impl Snapshot,
-        partition: PartitionHash,
-    ) -> Result<PartitionState, StoreError> {
-        let mut state = PartitionState::default();
-        view.scan_items(partition, &KeyRange::all(), &mut |sort_key, scanned| {
-            if let Ok(stored) = scanned {
-                state = state.and(PartitionState::of(partition, sort_key, &stored.item));
-            }
-            ControlFlow::Continue(())
-        })?;
-        Ok(state)
     }
 
     /// Applies a delta. `None` if a number would become negative or counters would remain without

@@ -137,8 +137,9 @@ pub trait RowView {
         DELETED_RUN_ROWS_MIN
     }
 
-    /// Reports a damaged item row, so that it can be replaced.
-    fn report_damage(&self, _key: &[u8]) {}
+    /// Reports that a row cannot be decoded or contradicts another row, so that the store gets
+    /// salvaged. The read or commit that found the row fails.
+    fn report_damage(&self, _error: &StoreError) {}
 }
 
 impl RowView for Box<dyn RowView + '_> {
@@ -163,7 +164,18 @@ impl RowView for Box<dyn RowView + '_> {
         (**self).deleted_run_rows_min()
     }
 
-    fn report_damage(&self, key: &[u8]) {
-        (**self).report_damage(key);
+    fn report_damage(&self, error: &StoreError) {
+        (**self).report_damage(error);
     }
+}
+
+/// Reports `error` to [`RowView::report_damage`], and returns it.
+pub(crate) fn reported(view: &impl RowView, error: StoreError) -> StoreError {
+    view.report_damage(&error);
+    error
+}
+
+/// Reports the row under `key` as damaged, and returns the error for it.
+pub(crate) fn damaged(view: &impl RowView, keyspace: &'static str, key: &[u8]) -> StoreError {
+    reported(view, StoreError::corrupt(keyspace, key))
 }

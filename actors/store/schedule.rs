@@ -3,7 +3,7 @@
 
 use super::keys::expiries;
 use super::partition::{CountersDelta, PartitionCounters};
-use super::rows::{Keyspace, RowView};
+use super::rows::{Keyspace, RowView, damaged};
 use super::{Snapshot, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
@@ -49,17 +49,11 @@ pub fn still_scheduled(
         // Adjacent rows of one partition share a lookup.
         let hash = row.item.partition;
         let previous = named.last().map(|(last, _)| last);
-        let known = previous.filter(|last| last.hash == hash && !last.is_unnamed());
-        match known.cloned() {
-            Some(partition) => named.push((partition, row)),
-            None => match snapshot.partition(hash)? {
-                Some(stored) => named.push((stored.partition, row)),
-                // An item whose partition has lost its names cannot be counted. The row check
-                // removes it.
-                None if snapshot.item(&row.item)?.is_some() => {}
-                None => named.push((Partition::unnamed(hash), row)),
-            },
-        }
+        let partition = match previous.filter(|last| last.hash == hash) {
+            Some(partition) => partition.clone(),
+            None => snapshot.partition_of_item(hash)?,
+        };
+        named.push((partition, row));
     }
     Ok(named)
 }
@@ -68,7 +62,7 @@ pub fn still_scheduled(
 /// due.
 ///
 /// # Errors
-/// [`StoreError::Unreadable`].
+/// [`StoreError`].
 pub fn due_partitions(
     view: &impl RowView,
     now: WallMs,
@@ -86,16 +80,19 @@ pub fn due_partitions(
         )?
         .fuse();
     for row in rows.by_ref().take(rows_max) {
-        due.extend(expiries::split_key(row?.0).map(|(_, partition, _)| partition));
+        let (key, _) = row?;
+        let (_, partition, _) =
+            expiries::split_key(key).ok_or_else(|| damaged(view, expiries::NAME, key))?;
+        due.insert(partition);
     }
-    Ok(rows.next().is_none().then_some(due))
+    Ok(rows.next().transpose()?.is_none().then_some(due))
 }
 
 /// A partition's stored `counters` without the values that are due at `now`. It reads no row of
 /// another partition. `None` if more than `rows_left` are due, which it counts down.
 ///
 /// # Errors
-/// [`StoreError::Unreadable`].
+/// [`StoreError`].
 pub fn without_due(
     view: &impl RowView,
     partition: PartitionHash,
@@ -113,9 +110,10 @@ pub fn without_due(
             return Ok(None);
         };
         *rows_left = left;
-        counters = expiries::decode(row?.1)
+        let (key, row) = row?;
+        counters = expiries::decode(row)
             .and_then(|delta| counters.checked_add(delta))
-            .unwrap_or(counters);
+            .ok_or_else(|| damaged(view, expiries::BY_PARTITION, key))?;
     }
     Ok(Some(counters))
 }
@@ -211,12 +209,10 @@ pub(super) fn scan_due<'v>(
 
     for row in view.range(Keyspace::Expiries, (low, high), false)? {
         let (key, row) = row?;
-        // Reads go by the items, so a damaged row here hides nothing and fails no request.
-        let Some((at, partition, sort_key)) = expiries::split_key(key) else {
-            continue;
-        };
+        let ((at, partition, sort_key), delta) = expiries::split_key(key)
+            .zip(expiries::decode(row))
+            .ok_or_else(|| damaged(view, expiries::NAME, key))?;
 
-        let delta = expiries::decode(row).unwrap_or_default();
         let due = ScheduleRow {
             at,
             partition,

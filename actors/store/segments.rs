@@ -1,15 +1,14 @@
 //! Segments, the parts of a shard that replicas compare, and their digests.
 
-use super::partition::{PartitionDelta, PartitionState};
+use super::partition::PartitionDelta;
 use super::rows::RowBounds;
 use super::totals::{BucketTotal, BucketTotals};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
-use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use troupe_base::ids::{BucketId, PartitionHash, ShardIndex};
 use troupe_base::limits::{SHARD_COUNT, SHARD_SEGMENTS};
-use troupe_base::lock;
 
 /// One of the [`SHARD_SEGMENTS`] parts of a shard: the partitions whose hashes share the eight
 /// bits after the shard's. It is one contiguous run of rows of items and of names.
@@ -81,71 +80,6 @@ impl Segment {
     }
 }
 
-/// Some segments of one shard, by index.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct SegmentSet([u64; SHARD_SEGMENTS / 64]);
-
-impl SegmentSet {
-    /// The whole shard.
-    pub const ALL: SegmentSet = SegmentSet([u64::MAX; SHARD_SEGMENTS / 64]);
-
-    pub const NONE: SegmentSet = SegmentSet([0; SHARD_SEGMENTS / 64]);
-
-    /// The segments that these partitions of one shard lie in.
-    pub fn of(partitions: impl IntoIterator<Item = PartitionHash>) -> SegmentSet {
-        partitions
-            .into_iter()
-            .map(|partition| Segment::of(partition).index)
-            .collect()
-    }
-
-    pub fn is_empty(self) -> bool {
-        self == SegmentSet::NONE
-    }
-
-    #[must_use]
-    pub fn and(self, other: SegmentSet) -> SegmentSet {
-        SegmentSet(std::array::from_fn(|word| self.0[word] | other.0[word]))
-    }
-
-    /// The difference.
-    #[must_use]
-    pub fn without(self, other: SegmentSet) -> SegmentSet {
-        SegmentSet(std::array::from_fn(|word| self.0[word] & !other.0[word]))
-    }
-
-    pub(super) fn insert(&mut self, index: u8) {
-        self.0[usize::from(index / 64)] |= 1 << (index % 64);
-    }
-
-    pub(super) fn contains(self, index: u8) -> bool {
-        self.0[usize::from(index / 64)] & 1 << (index % 64) != 0
-    }
-
-    pub(super) fn iter(self) -> impl Iterator<Item = u8> {
-        (0..=u8::MAX).filter(move |index| self.contains(*index))
-    }
-
-    /// The first segment, and those that follow it without a gap.
-    pub(super) fn first_run(self) -> Option<RangeInclusive<u8>> {
-        let first = self.iter().next()?;
-        Some(
-            first
-                ..=(first..=u8::MAX)
-                    .take_while(|index| self.contains(*index))
-                    .last()?,
-        )
-    }
-}
-
-impl FromIterator<u8> for SegmentSet {
-    fn from_iter<I: IntoIterator<Item = u8>>(indexes: I) -> SegmentSet {
-        let mut set = SegmentSet::NONE;
-        indexes.into_iter().for_each(|index| set.insert(index));
-        set
-    }
-}
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SegmentSum {
     /// Their number, modulo 2^32. An item without a live dot has a row and no digest.
@@ -159,15 +93,6 @@ impl SegmentSum {
     pub(super) fn add(&mut self, delta: PartitionDelta) {
         self.rows = self.rows.wrapping_add_signed(delta.rows as i32);
         self.digest ^= delta.digest;
-    }
-}
-
-impl From<PartitionState> for SegmentSum {
-    fn from(state: PartitionState) -> SegmentSum {
-        SegmentSum {
-            rows: state.rows as u32,
-            digest: state.digest,
-        }
     }
 }
 
@@ -198,8 +123,6 @@ type SegmentsByShard = Vec<Option<Box<ShardSegments>>>;
 pub struct SegmentDigests {
     shards: RwLock<SegmentsByShard>,
     buckets: BucketTotals,
-    /// Held while a commit makes its rows and its sums visible.
-    publishing: Mutex<()>,
 }
 
 impl Default for SegmentDigests {
@@ -208,7 +131,6 @@ impl Default for SegmentDigests {
         SegmentDigests {
             shards,
             buckets: BucketTotals::default(),
-            publishing: Mutex::new(()),
         }
     }
 }
@@ -251,24 +173,12 @@ impl SegmentDigests {
             .map_or(0, |sums| sums.iter().fold(0, add))
     }
 
-    /// Takes a snapshot together with the sums of exactly its rows. It may wait for a commit that
-    /// bypasses the journal.
-    pub(super) fn beside<T>(
-        &self,
-        shard: ShardIndex,
-        snapshot: impl FnOnce() -> T,
-    ) -> (T, ShardSegments) {
-        let _publishing = lock(&self.publishing);
-        (snapshot(), self.sums(shard))
-    }
-
     /// Applies the change of a commit, if `show_rows` succeeds in making its rows visible.
     pub(super) fn commit<E>(
         &self,
         change: &SummaryChange,
         show_rows: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
-        let _publishing = lock(&self.publishing);
         show_rows()?;
         if !change.is_empty() {
             self.apply(change);

@@ -5,14 +5,14 @@ use super::keys::{items, names, partitions, shards};
 use super::out_of_line;
 use super::partition::{PartitionState, StoredPartition};
 use super::range::KeyRange;
-use super::rows::{Keyspace, RowBounds, RowView};
+use super::rows::{Keyspace, RowBounds, RowView, damaged, reported};
 use super::schedule::{self, ScheduleKey, ScheduleRow};
 use super::segments::Segment;
-use super::{ControlRows, ScannedItem, ShardMeta, Snapshot, StoreError, StoredItem};
+use super::{ControlRows, ShardMeta, Snapshot, StoreError, StoredItem};
 use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow, RangeInclusive};
 use troupe_base::clock::WallMs;
-use troupe_base::ids::{BucketId, ItemKey, PartitionHash, ShardIndex};
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionHash, ShardIndex};
 
 impl<V: RowView> Snapshot for V {
     fn stored_item(&self, key: &ItemKey) -> Result<Option<StoredItem<'_>>, StoreError> {
@@ -28,7 +28,7 @@ impl<V: RowView> Snapshot for V {
         &'s self,
         partition: PartitionHash,
         range: &KeyRange,
-        visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         if range.is_void() {
             return Ok(());
@@ -38,14 +38,7 @@ impl<V: RowView> Snapshot for V {
             self,
             bounds,
             range.descending,
-            &mut |hash, sort_key, scanned| {
-                // A damaged key may sort among the keys of another partition.
-                if hash == partition {
-                    visit(sort_key, scanned)
-                } else {
-                    ControlFlow::Continue(())
-                }
-            },
+            &mut |_, sort_key, stored| visit(sort_key, stored),
         )
     }
 
@@ -53,7 +46,7 @@ impl<V: RowView> Snapshot for V {
         &'s self,
         partition: PartitionHash,
         range: &KeyRange,
-        visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let rows_min = self.deleted_run_rows_min();
         let mut rest = Cow::Borrowed(range);
@@ -61,12 +54,13 @@ impl<V: RowView> Snapshot for V {
             // Scan until there are enough adjacent tombstones for a recorded run.
             let mut tombstones = 0;
             let mut long_run_at = None;
-            self.scan_items(partition, &rest, &mut |sort_key, scanned| {
-                let is_tombstone = scanned
-                    .as_ref()
-                    .is_ok_and(|stored| stored.item.is_tombstone());
-                tombstones = if is_tombstone { tombstones + 1 } else { 0 };
-                visit(sort_key, scanned)?;
+            self.scan_items(partition, &rest, &mut |sort_key, stored| {
+                tombstones = if stored.item.is_tombstone() {
+                    tombstones + 1
+                } else {
+                    0
+                };
+                visit(sort_key, stored)?;
                 long_run_at = (tombstones == rows_min).then_some(sort_key);
                 if long_run_at.is_some() {
                     ControlFlow::Break(())
@@ -93,7 +87,7 @@ impl<V: RowView> Snapshot for V {
         &'s self,
         segments: RangeInclusive<Segment>,
         after: Option<&ItemKey>,
-        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let low = after.map_or_else(
             || Bound::Included(segments.start().first().0.to_vec()),
@@ -109,7 +103,7 @@ impl<V: RowView> Snapshot for V {
     fn scan_shard<'s>(
         &'s self,
         shard: ShardIndex,
-        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let first = Segment { shard, index: 0 };
         let last = Segment {
@@ -129,6 +123,12 @@ impl<V: RowView> Snapshot for V {
             return Ok(None);
         };
         names::read_partition(self, hash, row).map(Some)
+    }
+
+    fn partition_of_item(&self, hash: PartitionHash) -> Result<Partition, StoreError> {
+        let row = self.row(Keyspace::Names, &hash.0)?;
+        let row = row.ok_or_else(|| reported(self, StoreError::lost_name(hash)))?;
+        Ok(names::decode_intact(self, hash, row)?.partition)
     }
 
     fn scan_segment_partitions(
@@ -182,19 +182,9 @@ impl<V: RowView> Snapshot for V {
             range.descending,
         )? {
             let (key, row) = row?;
-            let state = match partitions::decode(key, row) {
-                Some(state) => Some(state),
-                // The items tell what the row held. A damaged key names a partition that has none.
-                None => partitions::partition_of(self, key)?
-                    .map(|at| PartitionState::count(self, at.hash))
-                    .transpose()?,
-            };
-
-            let listed =
-                partitions::partition_key(key).zip(state.filter(PartitionState::is_listed));
-            let Some((name, state)) = listed else {
-                continue;
-            };
+            let (name, state) = partitions::partition_key(key)
+                .zip(partitions::decode(key, row))
+                .ok_or_else(|| damaged(self, partitions::NAME, key))?;
             if visit(name, state).is_break() {
                 break;
             }
@@ -220,9 +210,12 @@ impl<V: RowView> Snapshot for V {
         let Some(row) = self.row(Keyspace::Shards, &key)? else {
             return Ok(None);
         };
+        if row == shards::UNKNOWN {
+            return Err(StoreError::corrupt(shards::NAME, &key));
+        }
         shards::decode(shard, row)
             .map(Some)
-            .ok_or_else(|| StoreError::corrupt(shards::NAME, &key))
+            .ok_or_else(|| damaged(self, shards::NAME, &key))
     }
 
     fn register(&self, shard: ShardIndex) -> Result<Option<&[u8]>, StoreError> {
@@ -232,7 +225,7 @@ impl<V: RowView> Snapshot for V {
         };
         shards::decode_register(shard, row)
             .map(Some)
-            .ok_or_else(|| StoreError::corrupt(shards::NAME, &key))
+            .ok_or_else(|| damaged(self, shards::NAME, &key))
     }
 
     fn control(&self) -> Result<ControlRows, StoreError> {
@@ -246,17 +239,14 @@ impl<V: RowView> Snapshot for V {
     }
 }
 
-/// Decodes an item with its out-of-line values, and reports it if it is damaged.
-fn decode<'v>(view: &'v impl RowView, key: &[u8], row: &'v [u8]) -> ScannedItem<'v> {
-    whole(view, key, row).inspect_err(|error| {
-        if let StoreError::Corrupt { .. } = error {
-            view.report_damage(key);
-        }
-    })
-}
-
-fn whole<'v>(view: &'v impl RowView, key: &[u8], row: &'v [u8]) -> ScannedItem<'v> {
-    let (mut stored, references) = items::decode(key, row)?;
+/// Decodes an item with its out-of-line values.
+fn decode<'v>(
+    view: &'v impl RowView,
+    key: &[u8],
+    row: &'v [u8],
+) -> Result<StoredItem<'v>, StoreError> {
+    let (mut stored, references) =
+        items::decode(key, row).map_err(|error| reported(view, error))?;
     if !references.is_empty() {
         out_of_line::load_values(view, key, &mut stored.item, &references)?;
     }
@@ -279,7 +269,7 @@ fn scan_names(
     };
     for row in view.range(Keyspace::Names, (low, high), false)? {
         let (key, row) = row?;
-        let hash = names::hash_of(key).ok_or_else(|| StoreError::corrupt(names::NAME, key))?;
+        let hash = names::hash_of(key).ok_or_else(|| damaged(view, names::NAME, key))?;
         if visit(names::read_partition(view, hash, row)?).is_break() {
             break;
         }
@@ -292,14 +282,14 @@ fn scan_rows<'v>(
     view: &'v impl RowView,
     bounds: RowBounds,
     descending: bool,
-    visit: &mut dyn FnMut(PartitionHash, &'v str, ScannedItem<'v>) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(PartitionHash, &'v str, StoredItem<'v>) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
     for row in view.range(Keyspace::Items, bounds, descending)? {
         let (key, row) = row?;
         let (hash, sort_key) = items::hash_of(key)
             .zip(items::sort_key(key))
-            .ok_or_else(|| items::corrupt(key))?;
-        if visit(hash, sort_key, decode(view, key, row)).is_break() {
+            .ok_or_else(|| reported(view, items::corrupt(key)))?;
+        if visit(hash, sort_key, decode(view, key, row)?).is_break() {
             break;
         }
     }

@@ -6,14 +6,12 @@
 //! ```
 //!
 //! A record holds the final state of the sums that its group changes. So replaying it over the
-//! tree's rows is exact, however many of them an interrupted checkpoint has written. The sums
-//! follow the writes, and never the rows that a disk returns. That makes them the evidence for the
-//! [row check](crate::integrity::row_check).
+//! tree's rows is exact, however many of them an interrupted checkpoint has written.
 
 use super::StoreError;
-use super::keys::{names, partitions, summary as layout};
+use super::keys::{environment, names, partitions, summary as layout};
 use super::partition::{PartitionDelta, PartitionState};
-use super::rows::{Keyspace, OwnedRow, RowView};
+use super::rows::{Keyspace, OwnedRow, RowView, damaged};
 use super::segments::{Segment, SegmentDigests, SegmentSum, SummaryChange};
 use super::totals::{BucketTotal, IndexChange};
 use std::collections::BTreeSet;
@@ -38,7 +36,7 @@ impl SummaryChange {
     }
 
     /// Sets the sums of a shard to zero, so that it can be counted anew.
-    pub(crate) fn clear(&mut self, current: &SegmentDigests, shard: ShardIndex) {
+    fn clear(&mut self, current: &SegmentDigests, shard: ShardIndex) {
         self.segments
             .extend(Segment::all_of(shard).map(|segment| (segment, SegmentSum::default())));
         self.totals.retain(|(_, of), _| *of != shard);
@@ -69,13 +67,8 @@ impl SummaryChange {
     }
 
     /// Counts a partition of a shard that was cleared.
-    pub(crate) fn count(
-        &mut self,
-        current: &SegmentDigests,
-        partition: &Partition,
-        state: PartitionState,
-    ) {
-        let listing = IndexChange::between(false, state.is_listed() && !partition.is_unnamed());
+    fn count(&mut self, current: &SegmentDigests, partition: &Partition, state: PartitionState) {
+        let listing = IndexChange::between(false, state.is_listed());
         self.add(
             current,
             partition,
@@ -84,19 +77,20 @@ impl SummaryChange {
         );
     }
 
-    /// The rows that store this change in the tree of `view`, ascending. A damaged row counts as
-    /// empty, which the next start notices.
+    /// The rows that store this change in the tree of `view`, ascending.
     ///
     /// # Errors
-    /// [`StoreError::Unreadable`].
+    /// [`StoreError`].
     pub(crate) fn tree_rows(&self, view: &impl RowView) -> Result<Vec<OwnedRow>, StoreError> {
         let mut rows = Vec::new();
         let mut changed = self.segments.iter().peekable();
         while let Some(shard) = changed.peek().map(|(segment, _)| segment.shard) {
             let key = layout::segments_key(shard);
-            let stored = view.row(Keyspace::Environment, &key)?;
-            let stored = stored.and_then(|row| layout::decode_segments(&key, row));
-            let mut segments = stored.unwrap_or([SegmentSum::default(); SHARD_SEGMENTS]);
+            let mut segments = match view.row(Keyspace::Environment, &key)? {
+                Some(row) => layout::decode_segments(&key, row)
+                    .ok_or_else(|| damaged(view, environment::NAME, &key))?,
+                None => [SegmentSum::default(); SHARD_SEGMENTS],
+            };
             while let Some((segment, sum)) = changed.next_if(|(segment, _)| segment.shard == shard)
             {
                 segments[usize::from(segment.index)] = *sum;
@@ -120,37 +114,33 @@ impl SummaryChange {
 
 /// Loads the summary from the tree's rows and the journal's change. `view` includes the journal's
 /// rows. Returns the change that it made by counting the shards whose summary was missing or
-/// damaged.
+/// incomplete.
 ///
 /// # Errors
-/// [`StoreError::Unreadable`].
+/// [`StoreError`].
 pub(crate) fn load(
     digests: &SegmentDigests,
     view: &impl RowView,
     replayed: &SummaryChange,
 ) -> Result<SummaryChange, StoreError> {
     let mut stored = SummaryChange::default();
-    // A damaged row is skipped like a missing one: the two kinds of rows then disagree about their
-    // shard.
     for row in view.range(
         Keyspace::Environment,
         layout::bounds(layout::SEGMENTS),
         false,
     )? {
         let (key, row) = row?;
-        if let Some((shard, segments)) =
-            layout::shard_of(key).zip(layout::decode_segments(key, row))
-        {
-            digests.set_shard(shard, segments);
-        }
+        let (shard, segments) = layout::shard_of(key)
+            .zip(layout::decode_segments(key, row))
+            .ok_or_else(|| damaged(view, environment::NAME, key))?;
+        digests.set_shard(shard, segments);
     }
     for row in view.range(Keyspace::Environment, layout::bounds(layout::TOTALS), false)? {
         let (key, row) = row?;
-        if let Some((shard, (bucket, total))) =
-            layout::shard_of(key).zip(layout::decode_total(key, row))
-        {
-            stored.totals.insert((bucket, shard), total);
-        }
+        let (shard, (bucket, total)) = layout::shard_of(key)
+            .zip(layout::decode_total(key, row))
+            .ok_or_else(|| damaged(view, environment::NAME, key))?;
+        stored.totals.insert((bucket, shard), total);
     }
 
     digests.apply(&stored);
@@ -163,7 +153,8 @@ pub(crate) fn load(
     Ok(counted)
 }
 
-/// The shards whose segments and totals have different numbers of items.
+/// The shards whose segments and totals have different numbers of items. This happens if an
+/// earlier start could not store the summary that it had counted, and commits then stored a part.
 fn inconsistent(digests: &SegmentDigests) -> impl Iterator<Item = ShardIndex> {
     let mut items = vec![0_u64; SHARD_COUNT];
     digests.buckets().visit(|shard, total| {
@@ -188,15 +179,16 @@ fn unsummarised(
         else {
             break;
         };
-        let next = names::hash_of(row?.0).map_or(shard, |hash| hash.shard().max(shard));
+        let (key, _) = row?;
+        let hash = names::hash_of(key).ok_or_else(|| damaged(view, names::NAME, key))?;
+        let next = hash.shard();
         found.extend((!digests.holds_any(next)).then_some(next));
         while shards.next_if(|shard| *shard <= next).is_some() {}
     }
     Ok(found)
 }
 
-/// Counts shards from the states of their partitions. It reads the whole index. It skips damaged
-/// rows, whose items the row check then takes for a loss.
+/// Counts shards from the states of their partitions. It reads the whole index.
 fn count(
     digests: &SegmentDigests,
     view: &impl RowView,
@@ -207,7 +199,7 @@ fn count(
         return Ok(change);
     }
     log::info!(
-        "{} shards have no intact summary: their partitions are counted",
+        "{} shards have no complete summary: their partitions are counted",
         shards.len()
     );
     for &shard in shards {
@@ -220,9 +212,10 @@ fn count(
         false,
     )? {
         let (key, row) = row?;
-        let partition = partitions::partition_of(view, key)?
-            .filter(|partition| shards.contains(&partition.shard()));
-        if let Some((partition, state)) = partition.zip(partitions::decode(key, row)) {
+        let (partition, state) = partitions::partition_of(view, key)?
+            .zip(partitions::decode(key, row))
+            .ok_or_else(|| damaged(view, partitions::NAME, key))?;
+        if shards.contains(&partition.shard()) {
             change.count(digests, &partition, state);
         }
     }
@@ -231,15 +224,10 @@ fn count(
     for &shard in shards {
         for row in view.range(Keyspace::Names, Segment::bounds(shard, 0..=u8::MAX), false)? {
             let (key, row) = row?;
-            let Some(hash) = names::hash_of(key) else {
-                continue;
-            };
-            if let Some(names::NamesRow {
-                partition,
-                unlisted: Some(state),
-            }) = names::decode(view, hash, row)?
-            {
-                change.count(digests, &partition, state);
+            let hash = names::hash_of(key).ok_or_else(|| damaged(view, names::NAME, key))?;
+            let names = names::decode_intact(view, hash, row)?;
+            if let Some(state) = names.unlisted {
+                change.count(digests, &names.partition, state);
             }
         }
     }

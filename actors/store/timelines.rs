@@ -5,12 +5,10 @@
 //! timeline u64 BE  →  its last commit number u64 BE ‖ CRC32C u32 BE
 //! "adopted"        →  the content of `Write::PutAdoptedHistory` ‖ CRC32C u32 BE
 //! ```
-//!
-//! A damaged row counts as missing. Subscribers are then told of a loss, which keeps their data.
 
 use crate::group::CommitGroup;
 use crate::keys::environment::{decode_u64, decode_u64s, encode_u64, encode_u64s};
-use crate::rows::{Keyspace, RowView};
+use crate::rows::{Keyspace, RowView, damaged};
 use crate::{CommitError, StoreError};
 use arc_swap::ArcSwapOption;
 use serde::{Deserialize, Serialize};
@@ -100,9 +98,8 @@ impl Timelines {
         let all = (Bound::Unbounded, Bound::Unbounded);
         for row in view.range(Keyspace::History, all, false)? {
             let (key, value) = row?;
-            if self.load_row(key, value).is_none() {
-                log::error!("a row of the store's history is damaged: some subscribers start over");
-            }
+            self.load_row(key, value)
+                .ok_or_else(|| damaged(view, NAME, key))?;
         }
         Ok(())
     }

@@ -2,15 +2,14 @@
 
 use super::deleted_runs::{self, RunChanges};
 use super::group::CommitGroup;
-use super::integrity::rebuild::{Corrections, rebuild};
-use super::keys::{self, buckets, expiries, items, names, partitions, shards};
-use super::partition::{PartitionDelta, PartitionState, StoredPartition};
+use super::keys::{buckets, expiries, items, names, partitions, shards};
+use super::partition::PartitionState;
 use super::rows::{Keyspace, RowChange, RowView};
 use super::segments::{SegmentDigests, SummaryChange};
 use super::totals::IndexChange;
 use super::{CommitError, FailureCause, StoreError, out_of_line, outcomes, timelines};
-use std::ops::{Bound, Range};
-use troupe_base::ids::{Partition, PartitionHash};
+use std::ops::Range;
+use troupe_base::ids::Partition;
 use troupe_causality::StoreChange;
 
 /// The rows of a group, each of them once.
@@ -39,8 +38,8 @@ impl<'w> WriteSet<'w> {
     /// before the group. `digests` are those of `view`.
     ///
     /// # Errors
-    /// [`CommitError::Broken`] if the store cannot be read, or a write removes more than the items
-    /// of its partition hold.
+    /// [`CommitError::Broken`] if the store cannot be read, or a write removes more than the
+    /// counters of its partition include.
     pub(crate) fn of(
         group: &CommitGroup<'w>,
         view: &impl RowView,
@@ -140,38 +139,18 @@ impl<'w> WriteSet<'w> {
         view: &impl RowView,
         digests: &SegmentDigests,
     ) -> Result<(), CommitError> {
-        let mut corrections = Corrections::new();
         let mut runs = RunChanges::new();
-        for (shard, unnamed) in &group.rebuilds {
-            rebuild(
-                view,
-                digests,
-                (*shard, unnamed),
-                &mut self.summary,
-                &mut corrections,
-            )?;
-        }
 
         let mut key = Vec::with_capacity(64);
         for &(partition, delta) in &group.partitions {
-            if partition.is_unnamed() {
-                self.summary
-                    .add(digests, partition, delta, IndexChange::Stays);
-                continue;
-            }
-
-            let before = state_before(view, partition, delta, &mut corrections)?;
-            let after = before.checked_add(delta).ok_or(FailureCause::Miscounted)?;
+            let before = names::read_state(view, partition)?.unwrap_or_default();
+            let Some(after) = before.checked_add(delta) else {
+                // The write removes rows that the partition's counters do not include.
+                view.report_damage(&StoreError::corrupt(partitions::NAME, &partition.hash.0));
+                return Err(FailureCause::Miscounted.into());
+            };
             let listing = IndexChange::between(before.is_listed(), after.is_listed());
             self.summary.add(digests, partition, delta, listing);
-            // The rows of a corrected partition are written below.
-            if let Some(corrected) = corrections.get_mut(&partition.hash) {
-                *corrected = StoredPartition {
-                    partition: partition.clone(),
-                    state: after,
-                };
-                continue;
-            }
 
             // The state is in the index while the partition is listed, and else with its names.
             if before.is_listed() || after.is_listed() {
@@ -190,18 +169,6 @@ impl<'w> WriteSet<'w> {
                 &group.items,
                 &mut runs,
             )?;
-        }
-
-        for (hash, StoredPartition { partition, state }) in corrections {
-            // Commits maintain a partition's runs only while its counters show enough tombstones.
-            remove_runs(view, hash, &mut runs)?;
-            if partition.is_unnamed() {
-                self.push(Keyspace::Names, &hash.0, PendingValue::Removed);
-            } else {
-                self.push_index_row(&mut key, &partition, state);
-                self.push_names_row(&partition, state);
-                self.push_unlisted_row(&mut key, &partition, state);
-            }
         }
 
         for (key, row) in runs {
@@ -301,47 +268,4 @@ impl<'w> WriteSet<'w> {
             },
         })
     }
-}
-
-/// A partition's state before the group. If its stored state is damaged, or too small for `delta`
-/// because the disk hid it, this counts the items and adds the partition to `corrections`.
-fn state_before(
-    view: &impl RowView,
-    partition: &Partition,
-    delta: PartitionDelta,
-    corrections: &mut Corrections,
-) -> Result<PartitionState, StoreError> {
-    if let Some(corrected) = corrections.get(&partition.hash) {
-        return Ok(corrected.state);
-    }
-    match names::read_state(view, partition).map(Option::unwrap_or_default) {
-        Ok(state) if state.checked_add(delta).is_some() => return Ok(state),
-        Ok(_) | Err(StoreError::Corrupt { .. }) => {}
-        Err(error @ StoreError::Unreadable(_)) => return Err(error),
-    }
-    let state = PartitionState::count(view, partition.hash)?;
-    corrections.insert(
-        partition.hash,
-        StoredPartition {
-            partition: partition.clone(),
-            state,
-        },
-    );
-    Ok(state)
-}
-
-fn remove_runs(
-    view: &impl RowView,
-    partition: PartitionHash,
-    runs: &mut RunChanges,
-) -> Result<(), StoreError> {
-    use keys::deleted_runs::{PARTITION_END, PARTITION_START, key};
-    let bounds = (
-        Bound::Included(key(partition, PARTITION_START)),
-        Bound::Included(key(partition, PARTITION_END)),
-    );
-    for row in view.range(Keyspace::DeletedRuns, bounds, false)? {
-        runs.insert(row?.0.to_vec(), None);
-    }
-    Ok(())
 }

@@ -51,7 +51,7 @@ impl Upkeep {
 
         let backup_service = BackupService {
             node,
-            replicas: replicas.clone(),
+            replicas,
             control: control.clone(),
         };
         let backup_monitor = BackupMonitor::new(backup_service.clone(), backup.is_some());
@@ -84,7 +84,6 @@ impl Upkeep {
             store: store.clone(),
             committer: committer.handle.clone(),
             shards,
-            replicas,
             control,
             runtime: Handle::current(),
             stop: stop.clone(),

@@ -148,7 +148,7 @@ fn a_clockless_replica_reports_other_digests_that_still_add_up() {
     }
 }
 
-/// The row check finds such a loss only if it happened before the segment's first use.
+/// The clock covers the item, so a peer would delete its own copy.
 #[test]
 fn an_item_whose_partition_has_lost_its_name_is_not_reported_as_absent() {
     let store = memory_store(Epoch(1));

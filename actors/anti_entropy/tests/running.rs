@@ -20,7 +20,6 @@ use troupe_control::layout::{
 use troupe_shard::{ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, WritePlan};
 use troupe_store::committer::CommitterHandle;
 use troupe_store::committer::actor::CommitterActor;
-use troupe_store::segments::SegmentSet;
 use troupe_store::{Epoch, ShardState, Snapshot, Store};
 use troupe_test_kit::layouts::held_by;
 use troupe_test_kit::network::MemoryNetwork;
@@ -96,7 +95,6 @@ fn start_with_shards_on(
         threads: vec![arbiter.clone()],
         may_vote: Arc::new(|_| true),
         may_read: Arc::new(|_| true),
-        has_peers: Arc::new(|_| true),
         quotas: Arc::new(|_| None),
     };
     let shards = Shards::start(parts, &mut rng).unwrap();
@@ -421,11 +419,7 @@ fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
         until_layout_is_seen(&nodes[..2]).await;
         write_all(&nodes[0], &WritePlan::new(held_by(&[id(0), id(1)]))).await;
         let shard = write(0).partition.shard();
-        let minting = nodes[0]
-            .shards
-            .view(shard, SegmentSet::NONE)
-            .unwrap()
-            .writer;
+        let minting = nodes[0].shards.view(shard).unwrap().writer;
         *layout.write().unwrap() = Layout::new(second);
         until("the shard's row is left", || !holds(&nodes[0], &write(0))).await;
         until("the shard does not begin anew", || {
@@ -440,14 +434,7 @@ fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
             })
         })
         .await;
-        assert_ne!(
-            nodes[0]
-                .shards
-                .view(shard, SegmentSet::NONE)
-                .unwrap()
-                .writer,
-            minting
-        );
+        assert_ne!(nodes[0].shards.view(shard).unwrap().writer, minting);
         assert!(
             (0..ITEMS).all(|number| holds(&nodes[1], &write(number))),
             "the other replica keeps it"

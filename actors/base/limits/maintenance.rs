@@ -16,10 +16,6 @@ pub const COPY_MAP_GROWTH_PARTS: usize = 8;
 /// is for a snapshot, a compaction and the process itself. Beyond the map: 507.
 pub const ADDRESS_SPACE_PARTS: u64 = 4;
 
-/// Damaged items that the store tracks until their rows are replaced. Further ones are found again
-/// by their next reader.
-pub const DAMAGED_ITEMS_MAX: usize = 1000;
-
 /// Bytes that a scrub or a recount reads from one snapshot. Pages freed while a snapshot is open
 /// cannot be reused.
 pub const AUDIT_STEP_BYTES: usize = 4 << 20;
@@ -28,26 +24,13 @@ pub const AUDIT_STEP_BYTES: usize = 4 << 20;
 /// ordinary disk reads.
 pub const REPAIR_BYTES_PER_S: u64 = 32 << 20;
 
-/// Rows that the row check reads from one snapshot: about 10 ms. A larger segment is still read
-/// from a single snapshot.
-pub const ROW_CHECK_ROWS_MAX: usize = 10_000;
+/// Bytes of pages that the background page check reads per second: 100 GB in seven hours. Requests
+/// do not wait for the check, so it can leave the disk and the page cache to them.
+pub const PAGE_CHECK_BYTES_PER_S: u64 = 4 << 20;
 
-/// Row checks that run at once, so that they leave readers for other requests. Other shards wait,
-/// and so do their requests.
-pub const ROW_CHECKS_MAX: usize = 16;
-
-/// How long a read, or a write that this node coordinates, waits for the row check of its segments,
-/// in milliseconds. Then another replica is asked. If no replica is ready, the client gets a 503.
-/// The check only reads the local disk, and goes on meanwhile, so a later request finds it done.
-pub const ROW_CHECK_WAIT_MS: u64 = 500;
-
-/// Bytes of items that the row check reads each second in the background: 100 GB in seven hours.
-/// Requests do not wait for it, so it can leave the disk and the page cache to them.
-pub const ROW_CHECK_BYTES_PER_S: u64 = 4 << 20;
-
-/// The row check in the background rests this many times as long as it has worked, if its rate
-/// asks for less. That matters on a slow disk.
-pub const ROW_CHECK_PAUSE_FACTOR: u32 = 4;
+/// The background page check sleeps at least this many times as long as it has worked. On a slow
+/// disk, this limits the check more than [`PAGE_CHECK_BYTES_PER_S`] does.
+pub const PAGE_CHECK_PAUSE_FACTOR: u32 = 4;
 
 /// The longest pause of background work that rests in proportion to its last step, in milliseconds.
 /// A step that calls for more has met a stalled disk or a stopped process. Its length then says

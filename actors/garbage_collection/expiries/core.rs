@@ -80,8 +80,8 @@ impl ExpiryPass {
         &mut self,
         snapshot: &impl Snapshot,
     ) -> Result<Option<DuePage>, StoreError> {
-        // The shard reports a partition's row that is damaged, and other partitions must not wait
-        // for it.
+        // The name only decides which rows expire first. If it cannot be read, the shard fails on
+        // the same read when it expires the row.
         let name = |key: &ScheduleKey| {
             let partition = snapshot.partition(key.item.partition).ok()??.partition;
             Some([&partition.bucket.0, partition.key.as_str().as_bytes()].concat())

@@ -8,7 +8,6 @@ use troupe_base::limits::{ANTI_ENTROPY_REMOVED_ROWS, TOMBSTONE_STEP_ROWS};
 use troupe_shard::StoredShards;
 use troupe_shard::may_collect;
 use troupe_store::range::KeyRange;
-use troupe_store::segments::SegmentSet;
 use troupe_store::{SerialNumber, Snapshot, StoreError};
 
 /// The result of one step of a [`Sweep`].
@@ -102,9 +101,7 @@ impl Sweep {
             });
         }
 
-        // A sweep relies only on rows that it finds. The shard verifies their segments before it
-        // removes them.
-        let view = shards.view_of(self.shard, SegmentSet::NONE)?;
+        let view = shards.view(self.shard)?;
 
         let mut page = SweepPage::default();
         let mut rows_left = Knob::TombstoneStepRows.or(TOMBSTONE_STEP_ROWS);
@@ -120,10 +117,9 @@ impl Sweep {
 
             let mut last = None;
             view.snapshot
-                .scan_items(partition.hash, rest, &mut |name, scanned| {
+                .scan_items(partition.hash, rest, &mut |name, stored| {
                     rows_left -= 1;
-                    // A damaged row stays until it is replaced.
-                    if let (Ok(stored), Ok(sort_key)) = (scanned, SortKey::new(name))
+                    if let Ok(sort_key) = SortKey::new(name)
                         && stored.item.is_tombstone()
                     {
                         page.newest = page.newest.max(stored.changed);

@@ -1,7 +1,7 @@
 //! Partition audit: recounts a partition's rows and compares the result with its stored state.
 
 use std::ops::ControlFlow;
-use troupe_base::ids::{ItemKey, PartitionHash, SortKey};
+use troupe_base::ids::PartitionHash;
 use troupe_store::partition::{PartitionState, StoredPartition};
 use troupe_store::range::KeyRange;
 use troupe_store::{Snapshot, StoreError, Write};
@@ -14,10 +14,8 @@ const ITEM_BYTES_MIN: usize = 256;
 pub struct AuditReport {
     /// The partition and its stored state.
     pub stored: StoredPartition,
-    /// The state computed from the intact rows.
+    /// The state computed from the rows.
     pub counted: PartitionState,
-    /// Items whose rows are damaged, and therefore not counted.
-    pub damaged: Vec<SortKey>,
 }
 
 /// An audit in progress. Each step reads from a new snapshot, so that a slow audit does not pin old
@@ -54,7 +52,7 @@ impl PartitionAudit {
     /// Continues the audit for about `bytes_max` bytes.
     ///
     /// # Errors
-    /// [`StoreError`] for any failure other than a damaged item row.
+    /// [`StoreError`] if a row cannot be read.
     pub fn step(
         &mut self,
         snapshot: &impl Snapshot,
@@ -73,39 +71,21 @@ impl PartitionAudit {
         let audit = self.audit.get_or_insert_with(|| AuditReport {
             stored,
             counted: PartitionState::default(),
-            damaged: Vec::new(),
         });
         self.has_changed |= audit.stored.state != state;
 
         let mut bytes = 0;
         let mut last = None;
-        let mut unreadable = None;
-        snapshot.scan_items(self.partition, &self.range, &mut |sort_key, scanned| {
+        snapshot.scan_items(self.partition, &self.range, &mut |sort_key, stored| {
             if bytes >= bytes_max {
                 return ControlFlow::Break(());
             }
-            let read = match scanned {
-                Ok(stored) => {
-                    let state = PartitionState::of(self.partition, sort_key, &stored.item);
-                    audit.counted = audit.counted.and(state);
-                    stored.item.encoded_bytes()
-                }
-                Err(StoreError::Corrupt { .. }) => {
-                    audit.damaged.extend(SortKey::new(sort_key).ok());
-                    sort_key.len()
-                }
-                Err(error @ StoreError::Unreadable(_)) => {
-                    unreadable = Some(error);
-                    return ControlFlow::Break(());
-                }
-            };
-            bytes += read.max(ITEM_BYTES_MIN);
+            let state = PartitionState::of(self.partition, sort_key, &stored.item);
+            audit.counted = audit.counted.and(state);
+            bytes += stored.item.encoded_bytes().max(ITEM_BYTES_MIN);
             last = Some(sort_key.to_owned());
             ControlFlow::Continue(())
         })?;
-        if let Some(error) = unreadable {
-            return Err(error);
-        }
 
         // The store refuses a correction that leaves counters without rows.
         debug_assert!(
@@ -138,34 +118,9 @@ impl PartitionAudit {
 }
 
 impl AuditReport {
-    /// Whether the disk silently lost rows of the partition. The stored state counts each item in
-    /// `replaced` twice: with its damaged row, and with the new one. If the digest proves that this
-    /// is the whole difference, nothing is lost.
-    ///
-    /// # Errors
-    /// [`StoreError`] if one of these items cannot be read.
-    pub fn lacks_rows(
-        &self,
-        snapshot: &impl Snapshot,
-        replaced: &[SortKey],
-    ) -> Result<bool, StoreError> {
-        let partition = self.stored.partition.hash;
-        let mut explained = self.counted;
-        for sort_key in replaced {
-            if let Some(stored) = snapshot.stored_item(&ItemKey {
-                partition,
-                sort_key: sort_key.clone(),
-            })? {
-                explained = explained.and(PartitionState::of(
-                    partition,
-                    sort_key.as_str(),
-                    &stored.item,
-                ));
-            }
-        }
-        let stored = self.stored.state;
-        Ok(self.counted.rows < stored.rows
-            && (explained.rows, explained.digest) != (stored.rows, stored.digest))
+    /// Whether the partition has fewer rows than its stored state counts.
+    pub fn lacks_rows(&self) -> bool {
+        self.counted.rows < self.stored.state.rows
     }
 
     /// The write that sets the stored state to the counted one.
@@ -175,11 +130,9 @@ impl AuditReport {
         Write::Recount { partition, delta }
     }
 
-    /// The write that corrects a wrong stored state. `None` while rows are damaged, because the
-    /// right state is unknown.
+    /// The write that corrects the stored state; `None` if the state is right.
     pub fn correction(&self) -> Option<Write> {
-        let is_right = self.stored.state == self.counted;
-        (!is_right && self.damaged.is_empty()).then(|| self.recount())
+        (self.stored.state != self.counted).then(|| self.recount())
     }
 }
 

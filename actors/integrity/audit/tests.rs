@@ -2,9 +2,7 @@
 
 use super::{AuditReport, AuditStep, ITEM_BYTES_MIN, PartitionAudit};
 use std::ops::Bound::Unbounded;
-use troupe_base::ids::SortKey;
 use troupe_store::Epoch;
-use troupe_store::partition::PartitionState;
 use troupe_store::rows::{Keyspace, RowChange, RowView};
 use troupe_store::tree::Tree;
 use troupe_test_kit::model::{Model, commit, partition};
@@ -21,7 +19,7 @@ fn report(store: &MemoryStore) -> AuditReport {
 }
 
 /// A store with the items "a" and "b". The disk has changed the row of "b", or lost it.
-fn store_after(fault: fn(&[u8]) -> Option<&[u8]>) -> (MemoryStore, Model) {
+fn store_after(fault: fn(&[u8]) -> Option<&[u8]>) -> MemoryStore {
     let store = memory_store(Epoch(1));
     let mut model = Model::default();
     commit(
@@ -40,7 +38,7 @@ fn store_after(fault: fn(&[u8]) -> Option<&[u8]>) -> (MemoryStore, Model) {
         value: fault(row),
     };
     store.tree().apply(&mut std::iter::once(change)).unwrap();
-    (store, model)
+    store
 }
 
 #[test]
@@ -86,42 +84,25 @@ fn a_write_between_two_steps_is_noticed() {
 }
 
 #[test]
-fn a_lost_row_is_noticed_also_beside_a_replaced_one_and_the_counters_are_corrected() {
-    let (store, _) = store_after(|_| None);
+fn a_lost_row_is_noticed_and_the_counters_are_corrected() {
+    let store = store_after(|_| None);
     let found = report(&store);
-    for replaced in [Vec::new(), vec![SortKey::new("a").unwrap()]] {
-        assert_eq!(
-            found.lacks_rows(&store.snapshot().unwrap(), &replaced),
-            Ok(true)
-        );
-    }
+    assert!(found.lacks_rows());
 
     commit(&store, &[found.correction().unwrap()]);
     assert_eq!(report(&store).stored.state, found.counted);
 }
 
 #[test]
-fn a_damaged_row_is_named_and_keeps_the_counters_as_they_are() {
-    let (store, _) = store_after(|row| row.get(1..));
-    let found = report(&store);
-    assert_eq!(found.damaged, [SortKey::new("b").unwrap()]);
-    assert!(found.correction().is_none());
+fn a_damaged_row_fails_the_audit() {
+    let store = store_after(|row| row.get(1..));
+    let mut audit = PartitionAudit::new(partition("p").hash);
+    assert!(audit.step(&store.snapshot().unwrap(), usize::MAX).is_err());
 }
 
 #[test]
-fn neither_a_replaced_row_nor_a_wrong_digest_is_a_loss() {
-    let (store, model) = store_after(|row| row.get(..));
-    let snapshot = store.snapshot().unwrap();
-
-    let mut twice = report(&store);
-    let again = PartitionState::of(partition("p").hash, "b", &model.item("p", "b"));
-    twice.stored.state = twice.counted.and(again);
-    assert_eq!(
-        twice.lacks_rows(&snapshot, &[SortKey::new("b").unwrap()]),
-        Ok(false)
-    );
-
-    let mut wrong = report(&store);
+fn a_wrong_digest_is_corrected_and_is_no_loss() {
+    let mut wrong = report(&store_after(|row| row.get(..)));
     wrong.stored.state.digest ^= 1;
-    assert_eq!(wrong.lacks_rows(&snapshot, &[]), Ok(false));
+    assert!(!wrong.lacks_rows() && wrong.correction().is_some());
 }

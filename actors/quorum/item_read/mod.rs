@@ -82,7 +82,6 @@ async fn read_quorum(
     let shard = partition.shard();
     let own = router.node();
     let candidates = router.nearest(&layout.read_set(shard).nodes);
-    router.await_row_check(&candidates, key.partition).await;
     let hedge_delay = router.hedge_delay(&candidates);
     let (mut read, mut effects) = start(layout, shard, candidates, repair_time);
 

@@ -333,36 +333,6 @@ impl<'a> Message<'a> {
         Ok(message)
     }
 
-    /// The partition whose rows the request reads from a snapshot, if any.
-    pub fn partition_of_rows(&self) -> Option<PartitionHash> {
-        match self {
-            Message::ItemDigest { partition, .. }
-            | Message::ItemState { partition, .. }
-            | Message::ItemsPage { partition, .. }
-            | Message::ChangedKeys { partition, .. } => Some(PartitionHash(*partition)),
-            Message::Register { .. }
-            | Message::Settle { .. }
-            | Message::Coordinate { .. }
-            | Message::Check { .. }
-            | Message::Transact { .. }
-            | Message::Probe { .. }
-            | Message::Withdraw { .. }
-            | Message::Revoked(_)
-            | Message::PartitionsPage { .. }
-            | Message::Subscribe { .. }
-            | Message::Unsubscribe { .. }
-            | Message::Signal { .. }
-            | Message::ChangeLog { .. }
-            | Message::BucketTotals { .. }
-            | Message::HoldBatches { .. }
-            | Message::RangeTotals { .. }
-            | Message::OutcomeBytes { .. }
-            | Message::EarlyOutcomes { .. }
-            | Message::History(_)
-            | Message::Changes { .. } => None,
-        }
-    }
-
     fn check(&self) -> Result<(), MessageError> {
         let within = |is_within: bool, what| {
             if is_within {

@@ -300,7 +300,6 @@ async fn ask_all(
         .map(|(node, form)| remote_pages(router, *node, *form, request))
         .collect();
 
-    router.await_row_check(nodes, request.partition).await;
     let mut local = None;
     if let Some((_, form)) = asked.iter().find(|(node, _)| *node == router.node()) {
         let own = |vote: Vote<PageReply<'_>>| vote.counted().map(PageReply::into_owned);

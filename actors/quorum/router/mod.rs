@@ -17,12 +17,11 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use troupe_base::clock::monotonic_now;
-use troupe_base::ids::{NodeId, PartitionHash, ShardIndex};
+use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S, SLOW_COMMIT_MS};
 use troupe_base::lock;
 use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_shard::{Shards, UnknownCause, WriteError};
-use troupe_store::segments::SegmentSet;
 use troupe_transport::{Link, LinkState, Peers, RequestError, Subsystem};
 
 type PeerReply = BoxFuture<'static, Result<Bytes, RequestError>>;
@@ -150,15 +149,6 @@ impl Router {
     /// nearest candidates.
     pub fn hedge_delay(&self, candidates: &[NodeId]) -> Duration {
         hedge_delay(candidates, &self.peers.links())
-    }
-
-    /// Waits briefly for the row check of this node's replica, if this node is among `nodes`.
-    pub(crate) async fn await_row_check(&self, nodes: &[NodeId], partition: PartitionHash) {
-        if nodes.contains(&self.node) {
-            self.shards
-                .is_soon_verified(partition.shard(), SegmentSet::of([partition]))
-                .await;
-        }
     }
 
     /// Sends a read request to another node. That node may work on it for

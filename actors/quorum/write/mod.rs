@@ -164,10 +164,6 @@ impl Writer<'_> {
         let shard = part.shard;
         layout.replicas(shard).contains(&node)
             && layout.read_set(shard).nodes.contains(&node)
-            && self
-                .router
-                .shards()
-                .is_verified(shard, ItemWrite::segments(&part.writes))
             && has_write_quorum(self.router, layout, shard)
     }
 

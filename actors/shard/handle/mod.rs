@@ -10,7 +10,6 @@ mod replica_events;
 mod start;
 mod stored;
 mod transactions;
-mod verification;
 mod writes;
 
 pub use polls::Subscription;
@@ -20,7 +19,6 @@ use crate::actor::RequestSender;
 use crate::change_log::ChangeLogs;
 use crate::published::PublishedShard;
 use crate::request::{ReplyTo, ShardRequest, WriteOutcome};
-use crate::row_check::{HasPeers, RowChecker};
 use crate::{PollError, QuotaLookup, ShardLimits, UnknownCause, WriteError};
 use actix::ArbiterHandle;
 use siphasher::sip::SipHasher13;
@@ -63,7 +61,6 @@ struct ShardsInner {
     may_vote: Votes,
     may_read: Votes,
     quotas: QuotaLookup,
-    row_checker: Arc<RowChecker>,
     readers: Readers,
     time: ClusterClock,
     limits: ShardLimits,
@@ -93,8 +90,6 @@ pub struct ShardParts {
     pub may_vote: Votes,
     /// The same for [`Shards::may_read`].
     pub may_read: Votes,
-    /// A shard that has other replicas gets a row check before its first use.
-    pub has_peers: HasPeers,
     /// The quotas of the writes that this node coordinates. Merges are exempt.
     pub quotas: QuotaLookup,
 }

@@ -4,9 +4,8 @@ use super::Shards;
 use crate::completeness::ReplicaStatus;
 use crate::published::View;
 use troupe_base::change_signal::ChangeListener;
-use troupe_base::ids::{PartitionHash, ShardIndex};
+use troupe_base::ids::ShardIndex;
 use troupe_causality::Context;
-use troupe_store::segments::SegmentSet;
 use troupe_store::{StoreError, StoreSnapshot};
 
 impl Shards {
@@ -14,25 +13,10 @@ impl Shards {
     /// node.
     ///
     /// # Errors
-    /// [`StoreError`] if no snapshot can be taken, or the `segments` to be read are not verified
-    /// yet ([`Shards::verify_rows`]).
-    pub fn view(
-        &self,
-        shard: ShardIndex,
-        segments: SegmentSet,
-    ) -> Result<View<StoreSnapshot<'_>>, StoreError> {
-        self.ensure_verified(shard, segments)?;
+    /// [`StoreError`] if no snapshot can be taken.
+    pub fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
         let store = self.store();
         self.published(shard).view(|| store.snapshot())
-    }
-
-    /// A snapshot for reading a partition, without the clock.
-    ///
-    /// # Errors
-    /// As [`Shards::view`].
-    pub fn rows(&self, partition: PartitionHash) -> Result<StoreSnapshot<'_>, StoreError> {
-        self.ensure_verified(partition.shard(), SegmentSet::of([partition]))?;
-        self.store().snapshot()
     }
 
     /// The clock of a shard. A value that it covers and no row holds is dead here. To read rows

@@ -40,8 +40,7 @@ impl Shards {
         self.notify(shard, Event::Transition(transition)).await
     }
 
-    /// Has a shard compared with every other replica, because part of what it stored is damaged or
-    /// missing.
+    /// Has a shard compared with every other replica, because some of its rows are missing.
     ///
     /// # Errors
     /// [`PollError::Stopping`].

@@ -5,7 +5,6 @@ use crate::actor::{ShardActor, ShardServices};
 use crate::batch_sender::BatchSender;
 use crate::published::Publisher;
 use crate::register::Register;
-use crate::row_check::RowChecker;
 use crate::{Event, ShardCore};
 use rand::Rng;
 use siphasher::sip::SipHasher13;
@@ -16,7 +15,6 @@ use troupe_base::change_signal::ChangeSignal;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::WATERMARK_STEP_MS;
 use troupe_store::readers::Readers;
-use troupe_store::segments::SegmentSet;
 use troupe_store::{ShardMeta, Snapshot, Store, StoreError};
 
 impl Shards {
@@ -69,9 +67,6 @@ impl Shards {
 impl ShardsInner {
     /// All that the shards share. The caller adds the queue and the published state of each.
     fn new(parts: &ShardParts, rng: &mut dyn Rng) -> ShardsInner {
-        let readers = Readers::default();
-        let row_checker = RowChecker::new(Arc::clone(&parts.has_peers), readers.clone());
-
         ShardsInner {
             queues: Vec::new(),
             sorted: ShardIndex::all().map(|_| Arc::default()).collect(),
@@ -87,8 +82,7 @@ impl ShardsInner {
             may_vote: Arc::clone(&parts.may_vote),
             may_read: Arc::clone(&parts.may_read),
             quotas: Arc::clone(&parts.quotas),
-            row_checker: Arc::new(row_checker),
-            readers,
+            readers: Readers::default(),
             time: parts.clock.clone(),
             limits: parts.limits,
             proposal_accepted: Arc::default(),
@@ -103,13 +97,13 @@ impl ShardsInner {
             store: Arc::clone(&self.store),
             committer: self.committer.clone(),
             poller_gauge: Arc::clone(&self.pollers),
-            row_checker: Arc::clone(&self.row_checker),
             change_logs: Arc::clone(&self.change_logs),
             time: self.time.clone(),
         }
     }
 
-    /// Opens a shard from its stored row and register, either of which may be damaged.
+    /// Opens a shard from its stored row and register. A shard that a salvage has marked as having
+    /// lost data is opened as `Clockless`.
     fn open_core(
         &self,
         shard: ShardIndex,
@@ -118,8 +112,10 @@ impl ShardsInner {
     ) -> Result<ShardCore, StoreError> {
         let store = &*self.store;
         let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
-            Err(error @ StoreError::Corrupt { .. }) => {
-                log::error!("{error}: the shard is compared with its other replicas");
+            Err(StoreError::Corrupt { .. }) => {
+                log::warn!(
+                    "shard {shard} lost data: it is compared with its other replicas, if it has any"
+                );
                 // Above every serial number that the shard can have used. Serial numbers may run
                 // ahead of the wall clock.
                 let watermark = self.time.now().estimate.0 + WATERMARK_STEP_MS;
@@ -138,26 +134,18 @@ impl ShardsInner {
             core.step(Event::Distrusted);
         }
 
-        // An empty shard needs no row check. A damaged one may still have items that no
-        // partition accounts for.
-        if !is_damaged && !store.digests().holds_any(shard) {
-            self.row_checker.set_verified(shard, SegmentSet::ALL);
-        }
         Ok(core)
     }
 }
 
-/// The stored register of a shard; `None` if its row is damaged.
-fn stored_register(store: &dyn Store, shard: ShardIndex) -> Result<Option<Register>, StoreError> {
-    let register = match store.snapshot()?.register(shard) {
-        Ok(row) => row.map_or(Some(Register::default()), Register::decode),
-        Err(StoreError::Corrupt { .. }) => None,
-        Err(error) => return Err(error),
+/// Reads the stored register of a shard. A shard without one has an empty register.
+fn stored_register(store: &dyn Store, shard: ShardIndex) -> Result<Register, StoreError> {
+    let snapshot = store.snapshot()?;
+    let Some(row) = snapshot.register(shard)? else {
+        return Ok(Register::default());
     };
-    if register.is_none() {
-        log::error!(
-            "the register of shard {shard} is damaged: the shard is compared with its other replicas"
-        );
-    }
-    Ok(register)
+    Register::decode(row).ok_or_else(|| StoreError::Corrupt {
+        keyspace: "shards",
+        key: format!("register of shard {shard}"),
+    })
 }

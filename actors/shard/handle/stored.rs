@@ -7,7 +7,6 @@ use crate::published::View;
 use crate::register::Register;
 use std::collections::BTreeSet;
 use troupe_base::ids::{ShardIndex, WriterId};
-use troupe_store::segments::SegmentSet;
 use troupe_store::{Store, StoreError, StoreSnapshot};
 
 /// A node's shards and their stores.
@@ -17,22 +16,8 @@ pub trait StoredShards {
     /// A snapshot of a shard with the clock that belongs to it.
     ///
     /// # Errors
-    /// [`StoreError`] if no snapshot can be taken, or the row check finds a fault. After a start,
-    /// that check reads the whole shard first.
+    /// [`StoreError`] if no snapshot can be taken.
     fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError>;
-
-    /// Like [`StoredShards::view`], for a caller that relies on the absence of rows only in some
-    /// segments.
-    ///
-    /// # Errors
-    /// As [`StoredShards::view`].
-    fn view_of(
-        &self,
-        shard: ShardIndex,
-        _: SegmentSet,
-    ) -> Result<View<StoreSnapshot<'_>>, StoreError> {
-        self.view(shard)
-    }
 
     /// The [`crate::RoundEnd::began`] of a round that begins now.
     fn moment(&self, shard: ShardIndex) -> Moment;
@@ -59,16 +44,7 @@ impl StoredShards for Shards {
     }
 
     fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
-        self.view_of(shard, SegmentSet::ALL)
-    }
-
-    fn view_of(
-        &self,
-        shard: ShardIndex,
-        segments: SegmentSet,
-    ) -> Result<View<StoreSnapshot<'_>>, StoreError> {
-        self.verify_rows_here(shard, segments);
-        Shards::view(self, shard, segments)
+        Shards::view(self, shard)
     }
 
     fn moment(&self, shard: ShardIndex) -> Moment {

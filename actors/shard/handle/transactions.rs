@@ -31,7 +31,6 @@ impl Shards {
         is_sole: bool,
     ) -> Result<RegisterReply, WriteError> {
         self.count_client_request();
-        self.admit_write(shard, request.segments()).await?;
 
         // Bring the rows that the answer needs into memory.
         match &request {
@@ -113,7 +112,7 @@ impl Shards {
 
         let View {
             snapshot, clock, ..
-        } = self.view(shard, request.segments())?;
+        } = self.view(shard)?;
         let outcome = &|id| outcomes::lookup(&snapshot, shard, id);
         let rows = read_for_leader(
             items,

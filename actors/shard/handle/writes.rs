@@ -23,8 +23,6 @@ impl Shards {
         plan: WritePlan,
     ) -> Result<Vec<WrittenVersion>, WriteError> {
         self.count_client_request();
-        self.admit_write(shard, ItemWrite::segments(&writes))
-            .await?;
         in_memory(self.fetch_writes(&writes)).await?;
 
         let expiry_time = self.time().now();
@@ -107,8 +105,6 @@ impl Shards {
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
     ) -> Result<Growth, WriteError> {
-        self.admit_write(shard, ItemWrite::segments(&writes))
-            .await?;
         in_memory(self.fetch_writes(&writes)).await?;
 
         let (answer, answered) = oneshot::channel();
@@ -212,22 +208,6 @@ impl Shards {
             .into_iter()
             .map(|outcome| outcome.map(drop))
             .collect()
-    }
-
-    /// Replaces damaged rows of one shard in one transaction, and returns once that is durable.
-    /// [`crate::ShardCore::stage_replacement`] has the requirements on `states`.
-    ///
-    /// # Errors
-    /// As [`Shards::merge`].
-    pub async fn replace_damaged_rows(
-        &self,
-        shard: ShardIndex,
-        states: States,
-    ) -> Result<(), WriteError> {
-        in_memory(self.fetch_states(&states)).await?;
-        self.commit(shard, |answer| ShardRequest::Replace { states, answer })
-            .await
-            .map(drop)
     }
 
     /// Removes those of the rows that [`Removal`] allows, and returns once they are gone from the

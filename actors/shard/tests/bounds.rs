@@ -238,8 +238,7 @@ fn a_new_state_is_encoded_once_for_the_committer_and_all_peers() {
         | Write::EmptyChange
         | Write::PutAdoptedHistory(_)
         | Write::RaiseFormat(_)
-        | Write::Recount { .. }
-        | Write::Rebuild { .. }) => {
+        | Write::Recount { .. }) => {
             panic!("{other:?}")
         }
     };

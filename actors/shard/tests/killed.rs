@@ -61,8 +61,7 @@ impl Store for Stalling {
             | Write::EmptyChange
             | Write::PutAdoptedHistory(_)
             | Write::RaiseFormat(_)
-            | Write::Recount { .. }
-            | Write::Rebuild { .. } => None,
+            | Write::Recount { .. } => None,
         });
         println!("{SENT}{}", items.collect::<String>());
         let (_sender, never) = mpsc::channel::<()>();
@@ -145,7 +144,6 @@ fn run_until_killed(dir: &Path) {
             threads: vec![shard_arbiter.handle()],
             may_vote: Arc::new(|_| true),
             may_read: Arc::new(|_| true),
-            has_peers: Arc::new(|_| false),
             quotas: Arc::new(|_| None),
         };
         let shards = Shards::start(parts, &mut rng).unwrap();

@@ -102,8 +102,7 @@ impl Replica {
                     | Write::EmptyChange
                     | Write::PutAdoptedHistory(_)
                     | Write::RaiseFormat(_)
-                    | Write::Recount { .. }
-                    | Write::Rebuild { .. } => {
+                    | Write::Recount { .. } => {
                         panic!("nothing is removed")
                     }
                 }

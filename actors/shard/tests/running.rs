@@ -10,18 +10,14 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use troupe_base::account::Account;
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_MESSAGES};
 use troupe_base::request_context::{TimedWrite, on_account};
+use troupe_store::Store;
 use troupe_store::committer::{Batch, CommitterHandle, Owner, PersistAll};
-use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
-use troupe_store::lmdb::LmdbOptions;
 use troupe_store::rows::{Keyspace, RowChange};
-use troupe_store::segments::SegmentSet;
 use troupe_store::tree::Tree;
-use troupe_store::{Snapshot, Store, StoreError};
 use troupe_test_kit::no_peers::NoPeers;
-use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_test_kit::store::memory_store;
 
 const MIB: usize = 1 << 20;
 
@@ -71,7 +67,6 @@ fn start_with(
         threads: vec![Arbiter::current()],
         may_vote: Arc::new(|_| true),
         may_read: Arc::new(|_| true),
-        has_peers: Arc::new(|_| false),
         quotas: Arc::new(|_| None),
     };
     (
@@ -110,50 +105,22 @@ fn enqueue(
     answered
 }
 
-/// Regression: a damaged row kept the whole node from starting.
 #[test]
-fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
-    let dir = tempfile::tempdir().unwrap();
-    let journal = JournalOptions {
-        bytes_max: 64 << 10,
-        durability: Durability::Commit,
-    };
-    let options = LmdbOptions {
-        map_size: 8 << 20,
-        fresh_epoch: Epoch(1),
-    };
-    let store = NodeStore::open(dir.path(), &options, journal).unwrap();
+fn a_shard_that_a_salvage_has_marked_starts_without_a_clock_and_without_a_vote() {
+    let store = memory_store(Epoch(1));
     let mut shards = ShardIndex::all();
     let damaged = shards.next().unwrap();
     let intact = shards.next().unwrap();
-    let writer = 0x7e57_7e57_7e57_7e57_u64;
-    let put = |shard, writer| Write::PutShardMeta {
-        shard,
-        meta: ShardMeta::new(Epoch(1), vec![WriterId(writer)], 5),
+    let mark = RowChange {
+        keyspace: Keyspace::Shards,
+        key: &[0, 0],
+        value: Some(&[]),
     };
-    store
-        .commit(&mut [put(damaged, writer), put(intact, 1)].iter())
-        .unwrap();
-    store.checkpoint().unwrap();
-    drop(store);
-    let path = dir.path().join("data.mdb");
-    let mut data = std::fs::read(&path).unwrap();
-    let writer = postcard::to_allocvec(&writer).unwrap();
-    let places: Vec<usize> = (0..data.len() - writer.len())
-        .filter(|at| data[*at..].starts_with(&writer))
-        .collect();
-    assert!(!places.is_empty());
-    places.into_iter().for_each(|at| data[at] ^= 1);
-    std::fs::write(&path, data).unwrap();
+    store.tree().apply(&mut std::iter::once(mark)).unwrap();
 
-    let store = NodeStore::open(dir.path(), &options, journal).unwrap();
-    assert!(matches!(
-        store.snapshot().unwrap().shard_meta(damaged),
-        Err(StoreError::Corrupt { .. })
-    ));
     System::new().block_on(async {
         let (shards, _batches) = start_over(store, ShardLimits::default());
-        assert!(shards.status(damaged).is_recovering() && !shards.may_vote(damaged));
+        assert!(shards.status(damaged).is_clockless() && !shards.may_vote(damaged));
         assert!(!shards.status(intact).is_recovering() && shards.may_vote(intact));
     });
 }
@@ -493,140 +460,5 @@ fn an_item_needs_no_dry_run_until_it_has_a_row() {
             [false],
             "the bucket has a quota"
         );
-    });
-}
-
-/// A store with two items in one partition, one of which has lost its row.
-fn store_with_missing_row() -> (MemoryStore, ShardIndex) {
-    let store = memory_store(Epoch(1));
-    let writes = ["hidden", "shown"].map(|key| {
-        let ItemWrite {
-            partition,
-            sort_key,
-            value,
-            ..
-        } = write_to("p", key, b"old");
-        let mut item = Item::empty();
-        item.write(
-            Dot {
-                writer: WriterId(9),
-                time: 1,
-            },
-            &Context::empty(),
-            value,
-        );
-        Write::put_item(partition, sort_key, SerialNumber(1), &Item::empty(), &item)
-    });
-    store.commit(&mut writes.iter()).unwrap();
-    let hash = write_to("p", "hidden", b"").partition.hash;
-    let key = [&hash.0[..], b"hidden"].concat();
-    let hidden = RowChange {
-        keyspace: Keyspace::Items,
-        key: &key,
-        value: None,
-    };
-    store.checkpoint().unwrap();
-    store.tree().apply(&mut std::iter::once(hidden)).unwrap();
-    (store, hash.shard())
-}
-
-#[test]
-fn a_shard_with_missing_rows_is_used_only_after_the_loss_is_recorded() {
-    System::new().block_on(async {
-        let (store, shard) = store_with_missing_row();
-        let (shards, mut batches) = start_with(store, |parts| ShardParts {
-            has_peers: Arc::new(|_| true),
-            ..parts
-        });
-        let partition = write_to("p", "hidden", b"").partition.hash;
-        assert!(
-            shards.view(shard, SegmentSet::of([partition])).is_err()
-                && shards.rows(partition).is_err()
-        );
-        let mut answered = enqueue(&shards, write_to("p", "hidden", b"new"));
-        let Batch {
-            writes, payload, ..
-        } = batches.recv().await.unwrap();
-        assert!(
-            matches!(
-                &writes[..],
-                [Write::Rebuild { .. }, Write::PutShardMeta { .. }]
-            ),
-            "{writes:?}"
-        );
-        assert!(
-            shards.status(shard).is_recovering() && shards.view(shard, SegmentSet::ALL).is_err()
-        );
-        shards.store().commit(&mut writes.iter()).unwrap();
-        payload.send(Ok(()));
-        let Batch {
-            writes, payload, ..
-        } = batches.recv().await.unwrap();
-        assert!(
-            matches!(&writes[..], [Write::PutItem { .. }, ..]),
-            "{writes:?}"
-        );
-        assert_eq!(
-            shards.view(shard, SegmentSet::ALL).unwrap().clock,
-            Context::empty(),
-            "nothing is dead by the clock"
-        );
-        assert!(answered.try_recv().is_err());
-        payload.send(Ok(()));
-        assert_eq!(answered.await, Ok(Ok(vec![])));
-    });
-}
-
-#[test]
-fn a_request_waits_only_for_the_check_of_its_own_segment() {
-    System::new().block_on(async {
-        let (store, shard) = store_with_missing_row();
-        let (shards, mut batches) = start_with(store, |parts| ShardParts {
-            has_peers: Arc::new(|_| true),
-            ..parts
-        });
-        let lacking = SegmentSet::of([write_to("p", "hidden", b"").partition.hash]);
-        let mut writes = (0..).map(|name: u32| write_to(&name.to_string(), "s", b"new"));
-        let is_beside =
-            |hash: PartitionHash| hash.shard() == shard && SegmentSet::of([hash]) != lacking;
-        let write = writes
-            .find(|write| is_beside(write.partition.hash))
-            .unwrap();
-        let beside = write.partition.hash;
-        let _answered = enqueue(&shards, write);
-        let Batch { writes, .. } = batches.recv().await.unwrap();
-        assert!(
-            matches!(&writes[..], [Write::PutItem { .. }, ..]),
-            "{writes:?}"
-        );
-        assert!(shards.rows(beside).is_ok() && shards.view(shard, lacking).is_err());
-        // This is how anti-entropy comes across the loss.
-        shards.verify_rows_here(shard, lacking);
-        assert!(shards.view(shard, lacking).is_err());
-        let Batch { writes, .. } = batches.recv().await.unwrap();
-        assert!(
-            matches!(
-                &writes[..],
-                [Write::Rebuild { .. }, Write::PutShardMeta { .. }]
-            ),
-            "{writes:?}"
-        );
-    });
-}
-
-#[test]
-fn a_shard_without_other_replicas_gets_no_row_check() {
-    System::new().block_on(async {
-        let (store, shard) = store_with_missing_row();
-        let has_peers = Arc::new(move |other| other != shard);
-        let (shards, mut batches) = start_with(store, |parts| ShardParts { has_peers, ..parts });
-        assert!(shards.view(shard, SegmentSet::ALL).is_ok());
-        let _answered = enqueue(&shards, write_to("p", "hidden", b"new"));
-        let Batch { writes, .. } = batches.recv().await.unwrap();
-        assert!(
-            matches!(&writes[..], [Write::PutItem { .. }, ..]),
-            "{writes:?}"
-        );
-        assert!(!shards.status(shard).is_recovering());
     });
 }

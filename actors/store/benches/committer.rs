@@ -29,7 +29,7 @@ use troupe_base::limits::JOURNAL_BYTES_MAX;
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::range::KeyRange;
-use troupe_store::{Epoch, ScannedItem, SerialNumber, Snapshot, Store, Write};
+use troupe_store::{Epoch, SerialNumber, Snapshot, Store, StoredItem, Write};
 
 const VALUE_BYTES: usize = 256;
 const BUCKET: BucketId = BucketId([7; 32]);
@@ -273,8 +273,7 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
             | Write::PutAdoptedHistory(_)
             | Write::EmptyChange
             | Write::RaiseFormat(_)
-            | Write::Recount { .. }
-            | Write::Rebuild { .. } => None,
+            | Write::Recount { .. } => None,
         })
         .collect();
     let per = |started: Instant, count: usize| started.elapsed().as_nanos() as f64 / count as f64;
@@ -297,8 +296,8 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
         let mut range = KeyRange::all();
         range.pass(key.sort_key.as_str());
         let mut left = 100;
-        let mut visit = |_: &str, scanned: ScannedItem<'_>| {
-            assert!(!scanned.unwrap().item.is_tombstone());
+        let mut visit = |_: &str, scanned: StoredItem<'_>| {
+            assert!(!scanned.item.is_tombstone());
             left -= 1;
             if left == 0 {
                 std::ops::ControlFlow::Break(())

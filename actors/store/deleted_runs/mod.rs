@@ -7,14 +7,16 @@
 //!
 //! A commit changes the runs together with the items, so every snapshot has matching ones. Two
 //! rules make skipping safe: no run contains a value, and no two runs overlap. A run that is
-//! missing or damaged only makes readers slower. `docs/design/deleted-runs.md` has an example.
+//! missing only makes readers slower. `docs/design/deleted-runs.md` has an example.
 
 use super::StoreError;
 use super::group::ItemChange;
-use super::keys::deleted_runs::{DeletedRun, PARTITION_END, PARTITION_START, decode, encode, key};
+use super::keys::deleted_runs::{
+    DeletedRun, NAME, PARTITION_END, PARTITION_START, decode, encode, key,
+};
 use super::keys::items;
 use super::partition::PartitionState;
-use super::rows::{Keyspace, RowView};
+use super::rows::{Keyspace, RowView, damaged, reported};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use troupe_base::ids::PartitionHash;
@@ -29,21 +31,15 @@ pub(super) fn containing<'v>(
     partition: PartitionHash,
     sort_key: &[u8],
 ) -> Result<Option<DeletedRun<'v>>, StoreError> {
-    let mut below = key(partition, sort_key);
-    loop {
-        let bounds = (
-            Bound::Included(key(partition, PARTITION_START)),
-            Bound::Excluded(below),
-        );
-        let Some((key, row)) = view.last_deleted_run(bounds)? else {
-            return Ok(None);
-        };
-        match decode(key, row) {
-            Some(run) => return Ok((sort_key < run.high).then_some(run)),
-            // A damaged key may sort into the middle of an intact run.
-            None => below = key.to_vec(),
-        }
-    }
+    let bounds = (
+        Bound::Included(key(partition, PARTITION_START)),
+        Bound::Excluded(key(partition, sort_key)),
+    );
+    let Some((key, row)) = view.last_deleted_run(bounds)? else {
+        return Ok(None);
+    };
+    let run = decode(key, row).ok_or_else(|| damaged(view, NAME, key))?;
+    Ok((sort_key < run.high).then_some(run))
 }
 
 /// Adds to `changes` what a commit does to the runs of one partition. `view` is the store before
@@ -214,10 +210,9 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
             let bounds = if descending { (far, near) } else { (near, far) };
             for row in self.view.range(Keyspace::Items, bounds, descending)? {
                 let (key, row) = row?;
-                // A row with a malformed key is no item that a client could have written.
-                let Some(sort_key) = items::sort_key(key).map(str::as_bytes) else {
-                    continue;
-                };
+                let sort_key = items::sort_key(key)
+                    .ok_or_else(|| reported(self.view, items::corrupt(key)))?
+                    .as_bytes();
                 // The commit replaces this row.
                 if self
                     .items
@@ -228,10 +223,9 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
                     continue;
                 }
 
-                // A damaged row may have held a value.
-                let is_tombstone =
-                    items::decode(key, row).is_ok_and(|(stored, _)| stored.item.is_tombstone());
-                if !is_tombstone || unrecorded == DELETED_RUN_SEARCH_ROWS_MAX {
+                let (stored, _) =
+                    items::decode(key, row).map_err(|error| reported(self.view, error))?;
+                if !stored.item.is_tombstone() || unrecorded == DELETED_RUN_SEARCH_ROWS_MAX {
                     return Ok(sort_key);
                 }
 
@@ -282,10 +276,8 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
             self.changes.entry(found.to_vec()).or_insert(None);
             // Seeking past the run also passes the memtables' removals of the runs that it
             // absorbed.
-            from = match decode(found, row) {
-                Some(run) => key(self.partition, run.high),
-                None => [found, &[0]].concat(),
-            };
+            let run = decode(found, row).ok_or_else(|| damaged(self.view, NAME, found))?;
+            from = key(self.partition, run.high);
         }
         Ok(())
     }

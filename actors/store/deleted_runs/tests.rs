@@ -181,7 +181,7 @@ impl Queue {
         let scanned =
             snapshot.scan_items_skipping_runs(self.partition.hash, range, &mut |key, stored| {
                 rows += 1;
-                values.extend((!stored.unwrap().item.is_tombstone()).then(|| key.to_owned()));
+                values.extend((!stored.item.is_tombstone()).then(|| key.to_owned()));
                 ControlFlow::Continue(())
             });
         scanned.unwrap();
@@ -238,17 +238,17 @@ impl Queue {
         stretches
     }
 
-    /// Changes a row behind the store's back, as a failing disk does.
-    fn damage(&self, keyspace: Keyspace, sort_key: &str, value: Option<&[u8]>) {
+    /// Removes the row of the run that begins after `sort_key`, if there is one.
+    fn remove_run(&self, sort_key: &str) {
         self.store.checkpoint().unwrap();
         let key = &key(self.partition.hash, sort_key.as_bytes());
         self.store
             .tree()
             .apply(
                 &mut [RowChange {
-                    keyspace,
+                    keyspace: Keyspace::DeletedRuns,
                     key,
-                    value,
+                    value: None,
                 }]
                 .into_iter(),
             )
@@ -300,13 +300,13 @@ proptest! {
     }
 
     #[test]
-    fn a_lost_or_damaged_run_hides_no_value(
-        history in histories(), rows_min in 1..4_usize, damage in prop::collection::vec((0..KEYS, any::<bool>()), 30),
+    fn a_missing_run_hides_no_value(
+        history in histories(), rows_min in 1..4_usize, missing in prop::collection::vec(0..KEYS, 30),
     ) {
         let mut queue = Queue::new(rows_min);
-        for ((changes, _), (number, is_lost)) in history.into_iter().zip(damage) {
+        for ((changes, _), number) in history.into_iter().zip(missing) {
             queue.commit(changes);
-            queue.damage(Keyspace::DeletedRuns, &name(number), (!is_lost).then_some(b"garbage"));
+            queue.remove_run(&name(number));
             for descending in [false, true] {
                 let range = KeyRange { descending, ..KeyRange::all() };
                 prop_assert_eq!(queue.list(&range).0, queue.values(&range));
@@ -442,34 +442,10 @@ fn a_commit_records_a_lost_run_again_in_bounded_steps() {
     let mut queue = Queue::new(DELETED_RUN_ROWS_MIN);
     let count = 2 * DELETED_RUN_SEARCH_ROWS_MAX;
     queue.set(0..count, NewRow::Tombstone);
-    queue.damage(Keyspace::DeletedRuns, "", None);
+    queue.remove_run("");
     assert_eq!(queue.list(&KeyRange::all()), (vec![], count));
     let work = tree_work(|| queue.set([count], NewRow::Tombstone));
     assert_eq!(work.rows, DELETED_RUN_SEARCH_ROWS_MAX + 1);
     queue.set([count + 1], NewRow::Tombstone);
     assert_eq!(queue.list(&KeyRange::all()), (vec![], DELETED_RUN_ROWS_MIN));
-}
-
-#[test]
-fn a_new_run_ends_at_a_damaged_item() {
-    let mut queue = Queue::new(2);
-    queue.set(0..7, NewRow::Value);
-    queue.damage(Keyspace::Items, &name(3), Some(b"garbage"));
-    queue.set([0, 1, 2, 4, 5, 6], NewRow::Tombstone);
-    let damaged = name(3).into_bytes();
-    assert_eq!(
-        queue.stored_runs(),
-        [(vec![], damaged.clone()), (damaged, PARTITION_END.to_vec())]
-    );
-}
-
-#[test]
-fn a_run_whose_items_the_disk_lost_is_absorbed_like_any_other() {
-    let mut queue = Queue::new(2);
-    queue.set([2, 5], NewRow::Value);
-    queue.set([3, 4], NewRow::Tombstone);
-    (2..=5).for_each(|number| queue.damage(Keyspace::Items, &name(number), None));
-    queue.set([0, 1, 7], NewRow::Tombstone);
-    queue.set([6], NewRow::Value);
-    assert_eq!(queue.list(&KeyRange::all()).0, [name(6)]);
 }

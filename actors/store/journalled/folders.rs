@@ -97,8 +97,6 @@ impl NodeStore {
         fs::create_dir_all(&dir).map_err(failed)?;
         // Written first, so that a missing store counts as lost and is not created empty.
         mark_made(home).map_err(failed)?;
-        // The copy computes its own sums, which would certify a damaged row.
-        marks::verify_control(self.tree())?;
         copy_rows(&self.snapshot()?, &dir.join(FILES), on_progress)?;
         sync_dir(&dir).map_err(failed)
     }

@@ -1,17 +1,13 @@
 //! The rows in which a tree records its journal: its identity, its openings, and how much of it is
 //! applied.
 
-use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::ReplayStart;
 use crate::journal::{JournalError, JournalHeader, Lsn};
-use crate::keys::environment::{self, APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY, SUMS_KEY};
-use crate::keys::shards;
+use crate::keys::environment::{self, APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY};
 use crate::rows::{Keyspace, RowChange, RowView};
 use crate::tree::Tree;
 use crate::{CommitError, FailureCause, StoreError};
-use std::collections::BTreeSet;
 use troupe_base::format::FormatVersion;
-use troupe_base::ids::ShardIndex;
 
 /// The header of the tree's journal; `None` if it never had one.
 pub(super) fn journal_of<T: Tree>(tree: &T) -> Result<Option<JournalHeader>, StoreError> {
@@ -69,67 +65,13 @@ pub(super) fn encode_applied(applied: Lsn, written: u64) -> Vec<u8> {
     environment::encode_u64s([applied.opening, applied.sequence, written])
 }
 
-/// Applies rows in one transaction with the `applied` row and with the change of the checksums from
-/// `before` to `after`.
+/// Applies rows in one transaction with the `applied` row.
 pub(super) fn apply<'r, T: Tree>(
     tree: &T,
     rows: impl Iterator<Item = RowChange<'r>>,
     applied: &'r [u8],
-    before: Option<&ShardSums>,
-    after: Option<&ShardSums>,
 ) -> Result<(), CommitError> {
-    let sums = after
-        .map(|after| after.rows_since(before))
-        .unwrap_or_default();
-    let bound = after.map(|_| mark(SUMS_KEY, applied));
-    let sums = sums.iter().map(|(key, row)| mark(key, row));
-    // Shortens the rows' lifetime to that of the local ones.
-    let rows = rows.map(|row| RowChange { ..row });
-    tree.apply(
-        &mut rows
-            .chain([mark(APPLIED_KEY, applied)])
-            .chain(bound)
-            .chain(sums),
-    )
-}
-
-/// Reads the checksums of the shards' rows, if they were written with the current `applied` row.
-pub(super) fn sums(view: &impl RowView) -> Result<Option<ShardSums>, StoreError> {
-    let bound = view.row(Keyspace::Environment, SUMS_KEY)?;
-    let is_current = bound.is_some_and(|bound| bound == applied(view).unwrap_or_default());
-    is_current.then(|| ShardSums::read(view)).transpose()
-}
-
-/// Verifies the tree's rows of the control plane against their sum.
-pub(super) fn verify_control(tree: &impl Tree) -> Result<(), StoreError> {
-    let view = tree.view()?;
-    sums(&view)?.map_or(Ok(()), |known| known.verify_control(&ShardSums::of(&view)?))
-}
-
-/// Writes all checksums of the shards' rows.
-pub(super) fn write_sums<T: Tree>(tree: &T, sums: &ShardSums) -> Result<(), CommitError> {
-    let view = tree.view()?;
-    let bound = applied(&view)?;
-    let sums = sums.rows_since(None);
-    let sums = sums.iter().map(|(key, row)| mark(key, row));
-    tree.apply(&mut std::iter::once(mark(SUMS_KEY, bound)).chain(sums))
-}
-
-/// Marks these shards as having lost data, by making their metadata rows unreadable.
-pub(super) fn mark_lost(tree: &impl Tree, lost: &BTreeSet<ShardIndex>) -> Result<(), CommitError> {
-    let keys: Vec<_> = lost.iter().map(|shard| shards::key(*shard)).collect();
-    let row = |key| RowChange {
-        keyspace: Keyspace::Shards,
-        key,
-        value: Some(shards::UNKNOWN),
-    };
-    tree.apply(&mut keys.iter().map(|key| row(&key[..])))
-}
-
-fn applied(view: &impl RowView) -> Result<&[u8], StoreError> {
-    Ok(view
-        .row(Keyspace::Environment, APPLIED_KEY)?
-        .unwrap_or_default())
+    tree.apply(&mut rows.chain([mark(APPLIED_KEY, applied)]))
 }
 
 fn mark<'r>(key: &'r [u8], value: &'r [u8]) -> RowChange<'r> {

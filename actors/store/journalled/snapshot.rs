@@ -23,11 +23,14 @@ pub struct JournalledSnapshot<V> {
     tables: Arc<Memtables>,
     tree: V,
     deleted_run_rows_min: usize,
+    /// Whether `tables` and `tree` are known to show the same moment.
+    is_consistent: bool,
 }
 
 impl<V: RowView> JournalledSnapshot<V> {
-    /// Consistent only if no memtable was frozen or dropped since `tables` was loaded.
-    pub(super) fn over(
+    /// A view for [`Store::probe`](crate::Store::probe). Its rows may contradict each other if a
+    /// memtable was frozen or dropped meanwhile, so it reports no damage.
+    pub(super) fn probe(
         tables: Arc<Memtables>,
         tree: V,
         deleted_run_rows_min: usize,
@@ -36,6 +39,7 @@ impl<V: RowView> JournalledSnapshot<V> {
             tables,
             tree,
             deleted_run_rows_min,
+            is_consistent: false,
         }
     }
 
@@ -49,7 +53,12 @@ impl<V: RowView> JournalledSnapshot<V> {
             let view = tree.view()?;
             let now = tables.load();
             if now.generation == taken.generation {
-                return Ok(JournalledSnapshot::over(taken, view, deleted_run_rows_min));
+                return Ok(JournalledSnapshot {
+                    tables: taken,
+                    tree: view,
+                    deleted_run_rows_min,
+                    is_consistent: true,
+                });
             }
             taken = Arc::clone(&now);
         }
@@ -139,8 +148,10 @@ impl<V: RowView> RowView for JournalledSnapshot<V> {
         self.deleted_run_rows_min
     }
 
-    fn report_damage(&self, key: &[u8]) {
-        self.tree.report_damage(key);
+    fn report_damage(&self, error: &StoreError) {
+        if self.is_consistent {
+            self.tree.report_damage(error);
+        }
     }
 }
 

@@ -3,12 +3,11 @@
 use super::snapshot::{JournalledSnapshot, Memtables};
 use super::{Commits, Durability, JournalStats, marks};
 use crate::group::CommitGroup;
-use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::Journal;
 use crate::journal::record::{self, HEAD_BYTES, RecordBuilder, row_bytes};
 use crate::journal::{JournalError, JournalFile, JournalHeader, Lsn};
 use crate::keys::summary::{CHANGE_KEY, encode_change};
-use crate::keys::{buckets, environment, items};
+use crate::keys::{environment, items};
 use crate::memtable::{Memtable, ordered_key};
 use crate::rows::{Keyspace, OwnedRow, RowChange};
 use crate::segments::{SegmentDigests, SummaryChange};
@@ -51,8 +50,6 @@ pub struct JournalledStore<T, F> {
     /// Held during [`JournalledStore::sync_journal`]. The kernel reports a failure to only one of
     /// two concurrent syncs.
     syncing: Mutex<()>,
-    /// The checksums of the tree's rows of shards; `None` if they are not maintained.
-    sums: Mutex<Option<ShardSums>>,
     /// Held during a commit, so that groups become durable in order. Holds the store's format
     /// version.
     committing: Mutex<FormatVersion>,
@@ -186,7 +183,6 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             progress: Mutex::new(writer.progress()),
             writer: Mutex::new(writer),
             syncing: Mutex::new(()),
-            sums: Mutex::new(None),
             committing: Mutex::new(format),
             checkpoint: Mutex::new(None),
             to_checkpointer: Condvar::new(),
@@ -194,9 +190,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             to_background: Condvar::new(),
         };
 
-        store.load_shard_sums()?;
         store.load_summary()?;
-        store.restore_buckets()?;
         store.timelines.load(&store.snapshot()?)?;
         Ok(store)
     }
@@ -287,7 +281,7 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
 
     fn probe<'s>(&'s self, has_missed: &'s AtomicBool) -> Option<StoreSnapshot<'s>> {
         let tree = self.tree.probe(has_missed)?;
-        Some(Box::new(JournalledSnapshot::over(
+        Some(Box::new(JournalledSnapshot::probe(
             self.tables.load_full(),
             tree,
             self.deleted_run_rows_min,
@@ -548,16 +542,13 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
         let stamp = writer.journal.next();
         let applied = marks::encode_applied(stamp, stamp.sequence);
-        let sums = self.sums_after(rows.iter())?;
-        let before = self.sums().clone();
         let summary = rows.summary().tree_rows(&self.tree.view()?)?;
         let all = rows.iter().chain(summary.iter().map(OwnedRow::change));
 
-        let apply = || marks::apply(&self.tree, all, &applied, before.as_ref(), sums.as_ref());
+        let apply = || marks::apply(&self.tree, all, &applied);
         let outcome = self.digests.commit(rows.summary(), apply);
         outcome.inspect_err(|error| writer.record_error(error))?;
 
-        *self.sums() = sums;
         writer.journal.skip();
         writer.applied = stamp;
         self.publish(&writer);
@@ -614,8 +605,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         running: &mut Option<Checkpoint>,
         rows_max: usize,
     ) -> Result<CheckpointStep, CommitError> {
-        // It is unknown whether the failed transaction was applied, so further checksums could be
-        // wrong.
+        // It is unknown whether the failed transaction was applied, so no other may follow it.
         if let Some(broken) = &self.writer().broken {
             return Err(broken.clone());
         }
@@ -655,13 +645,11 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             self.writer().applied
         };
         let mark = marks::encode_applied(applied, checkpoint.last.sequence);
-        let sums = self.sums_after(rows.iter().copied())?;
-        let before = self.sums().clone();
         let all = rows
             .iter()
             .copied()
             .chain(summary[..summary_rows].iter().map(OwnedRow::change));
-        let outcome = marks::apply(&self.tree, all, &mark, before.as_ref(), sums.as_ref());
+        let outcome = marks::apply(&self.tree, all, &mark);
 
         let mut writer = self.writer();
         if let Err(error) = outcome {
@@ -669,7 +657,6 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             return Err(error);
         }
         writer.stalled = None;
-        *self.sums() = sums;
         if !is_last {
             summary.drain(..summary_rows);
             if let Some(row) = rows.last() {
@@ -914,7 +901,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 }
 
-/// The summary, and the checksums of the shards' rows.
+/// The summary.
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Loads the digests and totals. Those that had to be counted are stored for the next start.
     fn load_summary(&self) -> Result<(), StoreError> {
@@ -930,90 +917,6 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             );
         }
         Ok(())
-    }
-
-    /// Writes the rows of buckets again that the disk has lost. Without its row, no partition of a
-    /// bucket has a name.
-    fn restore_buckets(&self) -> Result<(), CommitError> {
-        let snapshot = self.snapshot()?;
-        let mut lost = Vec::new();
-        for (bucket, _) in self.digests.buckets().all() {
-            if buckets::read(&snapshot, buckets::tag(&bucket))?.is_none() {
-                lost.push((bucket, buckets::encode(bucket)));
-            }
-        }
-        drop(snapshot);
-        if lost.is_empty() {
-            return Ok(());
-        }
-        log::warn!(
-            "the disk lost the ids of {} buckets: they are restored from the summary",
-            lost.len()
-        );
-        self.tree
-            .apply(&mut lost.iter().map(|(bucket, row)| RowChange {
-                keyspace: Keyspace::Buckets,
-                key: buckets::tag(bucket),
-                value: Some(row),
-            }))
-    }
-
-    /// Verifies the shards' rows against their checksums, and marks the shards that lost one.
-    /// Afterwards each transaction maintains the checksums. Damaged rows of the control plane are
-    /// an error.
-    fn load_shard_sums(&self) -> Result<(), JournalError> {
-        let view = self.tree.view()?;
-        let found = ShardSums::of(&view)?;
-        let known = marks::sums(&view)?;
-        drop(view);
-
-        let Some(known) = known else {
-            match marks::write_sums(&self.tree, &found) {
-                Ok(()) => *self.sums() = Some(found),
-                Err(error) => log::warn!(
-                    "cannot store the checksums of the shards, so the next start cannot detect lost rows: {error}"
-                ),
-            }
-            return Ok(());
-        };
-
-        known.verify_control(&found)?;
-        let lost = known.differing(&found);
-        *self.sums() = Some(known);
-        if lost.is_empty() {
-            return Ok(());
-        }
-
-        // The journal must not overwrite the marks. The old checksums stay until the end, so that a
-        // crash starts over.
-        self.checkpoint()?;
-        for shard in &lost {
-            log::error!(
-                "the disk lost a part of shard {shard}: it will recover from its other replicas"
-            );
-        }
-        marks::mark_lost(&self.tree, &lost)?;
-        let sums = ShardSums::of(&self.tree.view()?)?;
-        marks::write_sums(&self.tree, &sums)?;
-        *self.sums() = Some(sums);
-        Ok(())
-    }
-
-    /// The tree's checksums after `changes`; `None` if they are not maintained.
-    fn sums_after<'r>(
-        &self,
-        changes: impl Iterator<Item = RowChange<'r>>,
-    ) -> Result<Option<ShardSums>, CommitError> {
-        let mut sums = self.sums().clone();
-        if let Some(sums) = &mut sums {
-            sums.follow(&self.tree.view()?, changes)?;
-        }
-        Ok(sums)
-    }
-
-    /// Only the holder of the `checkpoint` lock changes them.
-    fn sums(&self) -> MutexGuard<'_, Option<ShardSums>> {
-        lock(&self.sums)
     }
 }
 

@@ -7,7 +7,6 @@ use crate::rows::{Keyspace, RowChange, RowView};
 use crate::tree::Tree;
 use crate::{Epoch, Store, Write};
 use std::fs;
-use std::ops::ControlFlow;
 use std::path::Path;
 
 fn open(home: &Path) -> Result<NodeStore, OpenError> {
@@ -65,10 +64,8 @@ fn check_refused(home: &Path, what: &str) {
 }
 
 #[test]
-fn a_changed_or_missing_row_of_the_control_plane_or_about_the_journal_is_refused() {
+fn a_changed_or_missing_row_about_the_journal_is_refused() {
     for (keyspace, key, hides) in [
-        (Keyspace::Control, "key", false),
-        (Keyspace::Control, "key", true),
         (Keyspace::Environment, "applied", false),
         (Keyspace::Environment, "journal", true),
     ] {
@@ -76,18 +73,6 @@ fn a_changed_or_missing_row_of_the_control_plane_or_about_the_journal_is_refused
         damage(&written(home.path()), keyspace, key, hides);
         check_refused(home.path(), key);
     }
-}
-
-#[test]
-fn a_damaged_row_of_the_control_plane_is_not_copied() {
-    let home = tempfile::tempdir().unwrap();
-    let copy = tempfile::tempdir().unwrap();
-    let store = written(home.path());
-    damage(&store, Keyspace::Control, "key", false);
-    let error = store
-        .copy_to(copy.path(), &mut |_| ControlFlow::Continue(()))
-        .unwrap_err();
-    assert!(error.to_string().ends_with(DAMAGE_ADVICE), "{error}");
 }
 
 #[test]

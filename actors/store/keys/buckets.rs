@@ -9,7 +9,7 @@
 
 use super::{short_checksum, verified};
 use crate::StoreError;
-use crate::rows::{Keyspace, RowView};
+use crate::rows::{Keyspace, RowView, damaged};
 use troupe_base::ids::BucketId;
 
 pub(crate) const NAME: &str = "buckets";
@@ -27,15 +27,17 @@ pub(crate) fn encode(bucket: BucketId) -> Vec<u8> {
     [&bucket.0[..], &short_checksum(tag(&bucket), &bucket.0)].concat()
 }
 
-/// The bucket with this tag; `None` if its row is missing or damaged.
+/// The bucket with this tag; `None` if it has no row.
 ///
 /// # Errors
-/// [`StoreError::Unreadable`].
+/// [`StoreError`].
 pub(crate) fn read(view: &impl RowView, tag: &[u8]) -> Result<Option<BucketId>, StoreError> {
-    let id = view
-        .row(Keyspace::Buckets, tag)?
-        .and_then(|row| verified(tag, row)?.try_into().ok());
-    Ok(id.map(BucketId))
+    let Some(row) = view.row(Keyspace::Buckets, tag)? else {
+        return Ok(None);
+    };
+    let id = verified(tag, row).and_then(|id| id.try_into().ok());
+    let id = id.ok_or_else(|| damaged(view, NAME, tag))?;
+    Ok(Some(BucketId(id)))
 }
 
 #[cfg(test)]

@@ -9,14 +9,13 @@
 //! "opening" →  u64 BE                        how often it was opened since it has a journal
 //! "applied" →  u64 BE opening ‖ u64 BE sequence ‖ u64 BE written
 //!                                            the last record that the tree holds whole; it holds rows up to `written`
-//! "sums"                                     see [`shard_sums`](crate::integrity::shard_sums)
 //! "segments", "totals"                       see [`summary`](super::summary)
 //! ```
 //!
 //! "journal", "opening" and "applied" end with the CRC32C of their numbers, u32 BE.
 
 use crate::StoreError;
-use crate::rows::{Keyspace, RowView};
+use crate::rows::{Keyspace, RowView, damaged};
 use troupe_base::format::{FormatVersion, SUPPORTED};
 
 pub(crate) const NAME: &str = "environment";
@@ -30,7 +29,6 @@ pub(crate) const CLEAN_KEY: &[u8] = b"clean";
 pub(crate) const JOURNAL_KEY: &[u8] = b"journal";
 pub(crate) const OPENING_KEY: &[u8] = b"opening";
 pub(crate) const APPLIED_KEY: &[u8] = b"applied";
-pub(crate) const SUMS_KEY: &[u8] = b"sums";
 
 pub(crate) fn encode_format(format: FormatVersion) -> [u8; 4] {
     [0, 0, 0, format.0]
@@ -49,7 +47,7 @@ pub(crate) fn read_format(view: &impl RowView) -> Result<FormatVersion, StoreErr
     let Some(row) = view.row(Keyspace::Environment, FORMAT_KEY)? else {
         return Ok(SUPPORTED.oldest);
     };
-    decode_format(row).ok_or_else(|| StoreError::corrupt(NAME, FORMAT_KEY))
+    decode_format(row).ok_or_else(|| damaged(view, NAME, FORMAT_KEY))
 }
 
 /// An epoch or a nonce.

@@ -19,7 +19,7 @@ use crate::{SerialNumber, StoreError, StoredItem};
 use bytes::Bytes;
 use std::ops::Bound;
 use troupe_base::ids::{PartitionHash, SortKey};
-use troupe_base::limits::{SORT_KEY_BYTES_MAX, VALUE_WITH_ITEM_BYTES_MAX};
+use troupe_base::limits::SORT_KEY_BYTES_MAX;
 use troupe_causality::Item;
 
 pub(crate) const NAME: &str = "items";
@@ -159,19 +159,6 @@ fn split(row: &[u8]) -> Option<(Vec<OutOfLineValue>, &[u8])> {
         }
         _ => None,
     }
-}
-
-/// Whether flipping one bit of the value repairs the row, which proves that the key is intact. Only
-/// the beginning of a long row is tried, which takes a few milliseconds.
-pub(crate) fn has_intact_key(key: &[u8], row: &[u8]) -> bool {
-    let mut row = row.to_vec();
-    let tried = row.len().min(2 * VALUE_WITH_ITEM_BYTES_MAX);
-    (0..8 * tried).any(|bit| {
-        row[bit / 8] ^= 1 << (bit % 8);
-        let is_it = decode(key, &row).is_ok();
-        row[bit / 8] ^= 1 << (bit % 8);
-        is_it
-    })
 }
 
 /// The error for a damaged row. It names the partition's hash and the sort key.
@@ -363,8 +350,6 @@ mod tests {
             damaged[at] ^= 1 << bit;
             let key = key([7; 16], "s");
             prop_assert_eq!(decode(&key, &damaged), Err(corrupt(&key)));
-            prop_assert!(has_intact_key(&key, &damaged));
-            prop_assert!(!has_intact_key(&self::key([7; 16], "t"), row.as_bytes()));
             damaged.truncate(at);
             prop_assert!(decode(&key, &damaged).is_err());
         }

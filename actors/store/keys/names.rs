@@ -12,7 +12,7 @@
 use super::{buckets, partitions, short_checksum, verified};
 use crate::StoreError;
 use crate::partition::{PartitionCounters, PartitionState, StoredPartition};
-use crate::rows::{Keyspace, RowView};
+use crate::rows::{Keyspace, RowView, damaged};
 use troupe_base::ids::{Partition, PartitionHash, PartitionKey};
 
 pub(crate) const NAME: &str = "names";
@@ -26,26 +26,6 @@ pub(crate) struct NamesRow {
     pub(crate) partition: Partition,
     /// The partition's state, if it has no index row.
     pub(crate) unlisted: Option<PartitionState>,
-}
-
-impl NamesRow {
-    /// The partition's state as it is stored; `None` if its row in the index is missing or damaged.
-    ///
-    /// # Errors
-    /// [`StoreError::Unreadable`].
-    pub(crate) fn stored_state(
-        &self,
-        view: &impl RowView,
-    ) -> Result<Option<PartitionState>, StoreError> {
-        if self.unlisted.is_some() {
-            return Ok(self.unlisted);
-        }
-        let mut key = Vec::with_capacity(64);
-        partitions::write_key(&mut key, &self.partition);
-        Ok(view
-            .row(Keyspace::Partitions, &key)?
-            .and_then(|row| partitions::decode(&key, row)))
-    }
 }
 
 /// Appends the row's content to `row`. The state's counters are zero, and are not stored.
@@ -68,7 +48,7 @@ pub(crate) fn encode(partition: &Partition, unlisted: Option<PartitionState>, ro
 /// The inverse of [`encode`]; `None` if the row is damaged or its bucket is unknown.
 ///
 /// # Errors
-/// [`StoreError::Unreadable`].
+/// [`StoreError`] if the row of the bucket cannot be read.
 pub(crate) fn decode(
     view: &impl RowView,
     hash: PartitionHash,
@@ -90,6 +70,15 @@ pub(crate) fn decode(
         partition: Partition { bucket, key, hash },
         unlisted,
     }))
+}
+
+/// Like [`decode`], but reports a damaged row and fails.
+pub(crate) fn decode_intact(
+    view: &impl RowView,
+    hash: PartitionHash,
+    row: &[u8],
+) -> Result<NamesRow, StoreError> {
+    decode(view, hash, row)?.ok_or_else(|| damaged(view, NAME, &hash.0))
 }
 
 /// The partition hash in a row's key.
@@ -127,43 +116,44 @@ pub(crate) fn read_state(
     view: &impl RowView,
     partition: &Partition,
 ) -> Result<Option<PartitionState>, StoreError> {
-    let mut key = Vec::with_capacity(64);
-    partitions::write_key(&mut key, partition);
-    if let Some(row) = view.row(Keyspace::Partitions, &key)? {
-        return partitions::decode(&key, row)
-            .map(Some)
-            .ok_or_else(|| StoreError::corrupt(partitions::NAME, &key));
+    if let Some(state) = listed_state(view, partition)? {
+        return Ok(Some(state));
     }
     let Some(row) = view.row(Keyspace::Names, &partition.hash.0)? else {
         return Ok(None);
     };
-    match decode(view, partition.hash, row)? {
-        Some(NamesRow {
-            unlisted: Some(state),
-            ..
-        }) => Ok(Some(state)),
-        Some(NamesRow { unlisted: None, .. }) | None => {
-            Err(StoreError::corrupt(NAME, &partition.hash.0))
-        }
-    }
+    read_partition(view, partition.hash, row).map(|stored| Some(stored.state))
 }
 
-/// Decodes a row of `names`, and reads the partition's state. Without a row in the index, it counts
-/// the items.
+/// Decodes a row of `names`, and reads the partition's state.
 pub(crate) fn read_partition(
     view: &impl RowView,
     hash: PartitionHash,
     row: &[u8],
 ) -> Result<StoredPartition, StoreError> {
-    let names = decode(view, hash, row)?.ok_or_else(|| StoreError::corrupt(NAME, &hash.0))?;
-    let state = match names.stored_state(view)? {
+    let NamesRow {
+        partition,
+        unlisted,
+    } = decode_intact(view, hash, row)?;
+    let state = match unlisted {
         Some(state) => state,
-        None => PartitionState::count(view, hash)?,
+        None => listed_state(view, &partition)?.ok_or_else(|| damaged(view, NAME, &hash.0))?,
     };
-    Ok(StoredPartition {
-        partition: names.partition,
-        state,
-    })
+    Ok(StoredPartition { partition, state })
+}
+
+/// Reads a partition's state from the index; `None` if the partition has no row there.
+fn listed_state(
+    view: &impl RowView,
+    partition: &Partition,
+) -> Result<Option<PartitionState>, StoreError> {
+    let mut key = Vec::with_capacity(64);
+    partitions::write_key(&mut key, partition);
+    view.row(Keyspace::Partitions, &key)?
+        .map(|row| {
+            partitions::decode(&key, row).ok_or_else(|| damaged(view, partitions::NAME, &key))
+        })
+        .transpose()
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub(crate) fn partition_key(key: &[u8]) -> Option<&str> {
 /// The partition that a row's key names; `None` if the key is malformed or its bucket is unknown.
 ///
 /// # Errors
-/// [`StoreError::Unreadable`].
+/// [`StoreError`] if the row of the bucket cannot be read.
 pub(crate) fn partition_of(
     view: &impl RowView,
     key: &[u8],

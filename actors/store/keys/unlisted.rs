@@ -6,12 +6,12 @@
 //! ```
 //!
 //! The key is that of [`partitions`](super::partitions). The row only points to one in
-//! [`names`](super::names), so a stale or damaged one is recognised there.
+//! [`names`](super::names), which has the checksum.
 
 use super::{names, partitions};
 use crate::partition::StoredPartition;
 use crate::range::KeyRange;
-use crate::rows::{Keyspace, RawRow, RowView};
+use crate::rows::{Keyspace, RawRow, RowView, damaged};
 use crate::{Snapshot, StoreError};
 use std::ops::ControlFlow;
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
@@ -46,11 +46,8 @@ impl StoredPartition {
         })?;
 
         let rows = view.range(Keyspace::Unlisted, partitions::bounds(bucket, range), false)?;
-        for stored in rows
-            .filter_map(|row| row.and_then(|row| read(view, row)).transpose())
-            .take(rows_max)
-        {
-            page.push(stored?);
+        for row in rows.take(rows_max) {
+            page.push(read(view, row?)?);
         }
 
         page.sort_by(|a, b| a.partition.key.cmp(&b.partition.key));
@@ -59,28 +56,17 @@ impl StoredPartition {
     }
 }
 
-/// The partition of a row; `None` if the names do not confirm it.
+/// Reads the partition that a row points to.
 ///
 /// # Errors
+/// [`StoreError::Corrupt`] if the partition's row in `names` does not confirm the row;
 /// [`StoreError::Unreadable`].
-pub(crate) fn read(
-    view: &impl RowView,
-    (key, row): RawRow<'_>,
-) -> Result<Option<StoredPartition>, StoreError> {
-    let Some(hash) = names::hash_of(row) else {
-        return Ok(None);
+fn read(view: &impl RowView, (key, row): RawRow<'_>) -> Result<StoredPartition, StoreError> {
+    let hash = names::hash_of(row).ok_or_else(|| damaged(view, NAME, key))?;
+    let is_confirmed = |stored: &StoredPartition| {
+        !stored.state.is_listed()
+            && Some(stored.partition.key.as_str()) == partitions::partition_key(key)
     };
-    let named = names::decode(
-        view,
-        hash,
-        view.row(Keyspace::Names, &hash.0)?.unwrap_or_default(),
-    )?;
-    let named =
-        named.filter(|named| Some(named.partition.key.as_str()) == partitions::partition_key(key));
-    Ok(named.and_then(|named| {
-        Some(StoredPartition {
-            state: named.unlisted?,
-            partition: named.partition,
-        })
-    }))
+    let stored = view.partition(hash)?.filter(is_confirmed);
+    stored.ok_or_else(|| damaged(view, NAME, key))
 }

@@ -3,21 +3,17 @@
 use super::databases::Databases;
 use super::page_cache::{Leaf, OnMiss, PageCache};
 use super::read_ahead::{Absent, ReadAhead};
-use crate::integrity::DamagedRows;
-use crate::keys::items;
 use crate::rows::{Keyspace, RawRow, RowBounds, RowIter, RowView};
 use crate::{FailureCause, StoreError};
 use heed::{RoTxn, WithoutTls};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use troupe_base::ids::{ItemKey, SortKey};
 use troupe_base::lock;
 
 /// A view of an LMDB environment.
 pub struct LmdbSnapshot<'s> {
     txn: RoTxn<'s, WithoutTls>,
     tables: &'s Databases,
-    damage: &'s DamagedRows,
     cache: &'s PageCache,
     /// Set if reads must not wait for the disk.
     probe: Option<Box<Probe<'s>>>,
@@ -34,13 +30,11 @@ impl<'s> LmdbSnapshot<'s> {
     pub(super) fn new(
         txn: RoTxn<'s, WithoutTls>,
         tables: &'s Databases,
-        damage: &'s DamagedRows,
         cache: &'s PageCache,
     ) -> LmdbSnapshot<'s> {
         LmdbSnapshot {
             txn,
             tables,
-            damage,
             cache,
             probe: None,
         }
@@ -163,13 +157,5 @@ impl RowView for LmdbSnapshot<'_> {
         })
     }
 
-    fn report_damage(&self, key: &[u8]) {
-        let sort_key = items::sort_key(key).and_then(|sort_key| SortKey::new(sort_key).ok());
-        if let Some((partition, sort_key)) = items::hash_of(key).zip(sort_key) {
-            self.damage.note(ItemKey {
-                partition,
-                sort_key,
-            });
-        }
-    }
+    fn report_damage(&self, _error: &StoreError) {}
 }

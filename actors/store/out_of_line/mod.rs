@@ -8,7 +8,7 @@
 use super::StoreError;
 use super::keys::items::{self, OutOfLineValue};
 use super::keys::values;
-use super::rows::{Keyspace, RowView};
+use super::rows::{Keyspace, RowView, reported};
 use std::borrow::Cow;
 use troupe_base::limits::VALUE_WITH_ITEM_BYTES_MAX;
 use troupe_causality::{Dot, Item, Value};
@@ -37,7 +37,7 @@ pub(crate) struct SplitRow<'w> {
 /// out-of-line values.
 ///
 /// # Errors
-/// [`StoreError::Unreadable`].
+/// [`StoreError`] if the stored row cannot be read.
 pub(crate) fn split<'w>(
     view: &impl RowView,
     key: &[u8],
@@ -94,19 +94,17 @@ pub(crate) fn split<'w>(
     Ok(split)
 }
 
-/// The dots and checksums of the stored item's out-of-line values. A damaged row yields none: its
-/// value rows are leaked, which only costs space.
+/// The dots and checksums of the stored item's out-of-line values.
 fn stored_out_of_line(view: &impl RowView, key: &[u8]) -> Result<Vec<(Dot, u32)>, StoreError> {
     let Some(row) = view.row(Keyspace::Items, key)? else {
         return Ok(Vec::new());
     };
-    let Ok((stored, references)) = items::decode(key, row) else {
-        return Ok(Vec::new());
-    };
+    let (stored, references) = items::decode(key, row).map_err(|error| reported(view, error))?;
     let dots: Vec<Dot> = stored.item.siblings().map(|(dot, _)| dot).collect();
     let with_dot =
         |value: OutOfLineValue| Some((*dots.get(value.sibling as usize)?, value.checksum));
-    Ok(references.into_iter().filter_map(with_dot).collect())
+    let values: Option<Vec<_>> = references.into_iter().map(with_dot).collect();
+    values.ok_or_else(|| reported(view, items::corrupt(key)))
 }
 
 /// Loads the out-of-line values into the item stored under `key`.
@@ -131,13 +129,13 @@ pub(crate) fn load_values<'v>(
         let (place, bytes) = value
             .bytes_mut()
             .zip(intact)
-            .ok_or_else(|| items::corrupt(key))?;
+            .ok_or_else(|| reported(view, items::corrupt(key)))?;
         *place = Cow::Borrowed(bytes);
     }
 
     // A reference that is left names a sibling that the item lacks.
     if references.next().is_some() {
-        Err(items::corrupt(key))
+        Err(reported(view, items::corrupt(key)))
     } else {
         Ok(())
     }

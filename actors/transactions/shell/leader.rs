@@ -28,7 +28,6 @@ use troupe_quorum::message::transaction::{RequestOutcome, Settlement};
 use troupe_quorum::router::Router;
 use troupe_quorum::write::core::write_plan;
 use troupe_shard::{Proposal, Register, RegisterReply, RegisterRequest, WriteError};
-use troupe_store::segments::SegmentSet;
 
 const ROLE_CHECK: Duration = Duration::from_millis(STALL_CHECK_MS);
 
@@ -410,11 +409,10 @@ impl Leader {
             .iter()
             .map(|waiting| waiting.request.clone())
             .collect();
-        let takes = requests
-            .iter()
-            .filter(|take| take.candidates.is_none() && take.transaction.takes_max() > 0);
-        let segments = SegmentSet::of(takes.map(|take| take.transaction.partition.hash));
-        if segments.is_empty() {
+        let needs_candidates = |take: &QueuedTransaction| {
+            take.candidates.is_none() && take.transaction.takes_max() > 0
+        };
+        if !requests.iter().any(needs_candidates) {
             return requests;
         }
 
@@ -438,7 +436,7 @@ impl Leader {
         // The snapshot must be of a complete replica. Another thread may complete the replica or
         // begin to drop it at any moment, so that is checked on both sides of taking it.
         if shards.may_vote(self.shard)
-            && let Ok(view) = shards.view(self.shard, segments)
+            && let Ok(view) = shards.view(self.shard)
             && shards.may_vote(self.shard)
         {
             list_candidates(&view.snapshot, &mut requests, now, finished);

@@ -46,10 +46,7 @@ pub(super) fn repair(progress: RepairProgress) -> JobReport {
         kind,
         state,
         shards,
-        damaged,
-        replaced,
         corrected,
-        left,
         failure,
         ..
     } = progress;
@@ -59,7 +56,7 @@ pub(super) fn repair(progress: RepairProgress) -> JobReport {
         WorkerInfoResp::REPAIR,
         state == RepairState::Running,
     );
-    worker.persistent_errors = Some(damaged - replaced.min(damaged));
+    worker.persistent_errors = Some(0);
     if state != RepairState::Idle || shards == SHARD_COUNT {
         worker.queue_length = Some((SHARD_COUNT - shards) as u64);
     }
@@ -82,10 +79,9 @@ pub(super) fn repair(progress: RepairProgress) -> JobReport {
             .freeform
             .push("a finished compaction takes effect after the node's next stop".to_owned());
     } else {
-        worker.freeform.push(format!(
-            "last {kind}: {damaged} damaged items, {replaced} of them replaced, {corrected} partitions corrected"
-        ));
-        worker.freeform.extend(left);
+        worker
+            .freeform
+            .push(format!("last {kind}: {corrected} partitions corrected"));
     }
     worker
         .freeform

@@ -13,9 +13,7 @@ use troupe_store::partition::PartitionCounters;
 use troupe_store::partition::{PartitionState, StoredPartition};
 use troupe_store::range::KeyRange;
 use troupe_store::segments::Segment;
-use troupe_store::{
-    Epoch, ScannedItem, SerialNumber, Snapshot, Store, StoreSnapshot, StoredItem, Write,
-};
+use troupe_store::{Epoch, SerialNumber, Snapshot, Store, StoreSnapshot, StoredItem, Write};
 
 pub const BUCKET: BucketId = BucketId([1; 32]);
 
@@ -242,8 +240,8 @@ pub fn items(
     range: &KeyRange,
 ) -> Vec<(String, Item<'static>)> {
     let mut items = Vec::new();
-    let mut visit = |sort_key: &str, scanned: ScannedItem<'_>| {
-        items.push((sort_key.to_owned(), scanned.unwrap().item.into_owned()));
+    let mut visit = |sort_key: &str, stored: StoredItem<'_>| {
+        items.push((sort_key.to_owned(), stored.item.into_owned()));
         ControlFlow::Continue(())
     };
     snapshot

@@ -34,7 +34,6 @@ fn start(may_read: impl Fn(ShardIndex) -> bool + Send + Sync + 'static) -> Shard
         threads: vec![here],
         may_vote: Arc::new(|_| true),
         may_read: Arc::new(may_read),
-        has_peers: Arc::new(|_| true),
         quotas: Arc::new(|_| None),
     };
     Shards::start(parts, &mut StdRng::seed_from_u64(1)).expect("an empty store")

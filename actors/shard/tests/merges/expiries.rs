@@ -92,12 +92,15 @@ fn a_stale_row_of_the_schedule_is_removed_unless_a_write_in_flight_does_that() {
     );
     replica.write("k", &Context::empty(), b"lasting");
     assert_eq!(expire(&mut replica, &expiring()).0, 0);
-    let staged = replica
-        .core
-        .stage_expiry(NOW, DUE, &due(), &mut damaged)
-        .unwrap();
+}
+
+#[test]
+fn an_expiry_fails_if_its_item_cannot_be_read() {
+    let mut replica = used_replica();
     assert!(
-        !staged.needs_committer(),
-        "a damaged row waits for its replacement"
+        replica
+            .core
+            .stage_expiry(NOW, DUE, &due(), &mut damaged)
+            .is_err()
     );
 }

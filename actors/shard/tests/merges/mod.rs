@@ -130,8 +130,7 @@ impl Replica {
                     | Write::EmptyChange
                     | Write::PutAdoptedHistory(_)
                     | Write::RaiseFormat(_)
-                    | Write::Recount { .. }
-                    | Write::Rebuild { .. } => {
+                    | Write::Recount { .. } => {
                         panic!("a shard has no such row")
                     }
                 }
@@ -621,19 +620,12 @@ fn the_states_of_one_item_in_a_message_become_one_row() {
 }
 
 #[test]
-fn a_damaged_row_refuses_a_merge_and_takes_a_replacement_that_the_clock_covers() {
+fn a_damaged_row_refuses_a_merge() {
     let mut replica = Replica::new();
     let item = value(THEIRS, 5, b"v");
     replica.step(round(side(B, THEIRS, 9), replica.core.clock().moment()));
     let sent = states("k", &item, Context::empty());
     assert!(replica.core.stage_merge(NOW, &sent, &mut damaged).is_err());
-    let staged = replica
-        .core
-        .stage_replacement(NOW, &sent, &mut damaged)
-        .unwrap();
-    replica.submit(staged);
-    replica.commit();
-    assert_eq!(values(&replica.row("k")), [b"v"]);
 }
 
 #[test]

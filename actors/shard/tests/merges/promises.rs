@@ -8,7 +8,6 @@ use std::sync::Arc;
 use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_control::layout::Consistency;
 use troupe_store::outcomes::{KnownOutcome, TransactionId};
-use troupe_store::segments::SegmentSet;
 
 const ID: TransactionId = TransactionId {
     time_ms: 1,
@@ -320,10 +319,10 @@ fn an_offer_is_accepted_only_by_a_complete_replica_that_has_nothing_to_report() 
         "a newer proposal"
     );
     let restore = |replica: &mut Replica| {
-        replica.core.restore_register(Some(Register {
+        replica.core.restore_register(Register {
             accepted: id(4, 8),
             ..Register::default()
-        }));
+        });
     };
     assert!(!accepts(restore, Some(&[])), "a newer time");
     assert!(!accepts(
@@ -375,11 +374,6 @@ fn a_request_names_only_items_of_its_shard_and_not_too_many() {
         );
     }
     assert!(!of(CONDITIONAL_ITEMS_MAX + 1).is_of(index()));
-    assert_eq!(
-        of(1).segments(),
-        SegmentSet::of([item_key("k").partition]),
-        "their rows are checked first"
-    );
 }
 
 #[test]
@@ -554,26 +548,20 @@ fn a_copied_promise_binds_at_once_and_is_stored_before_it_is_repeated() {
 }
 
 #[test]
-fn a_stored_register_binds_after_a_restart_and_a_damaged_one_is_a_loss_of_data() {
+fn a_stored_register_binds_after_a_restart() {
     let mut replica = Replica::new();
     let stored = Register {
         promised: ballot(5),
         accepted: id(5, 7),
         ..Register::default()
     };
-    replica.core.restore_register(Some(stored));
+    replica.core.restore_register(stored);
     assert_eq!(
         replica.ask(&prepare(4), false).0,
         RegisterReply::Rejected(ballot(5))
     );
     assert_eq!(replica.core.clock().finished(), 7);
     assert!(replica.core.acceptor().is_promise_stored());
-
-    let mut replica = Replica::new();
-    replica.core.restore_register(None);
-    replica.store_row();
-    assert!(replica.core.status().is_recovering());
-    assert_eq!(replica.register, Some(Register::default()));
 }
 
 /// The replicas that lack the states may be a majority, so the leader's own copy is not enough.

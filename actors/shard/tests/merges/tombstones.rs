@@ -109,11 +109,9 @@ fn a_live_value_is_removed_only_with_its_shard() {
 #[test]
 fn the_removal_of_no_rows_is_never_refused_and_waits_for_all_earlier_batches() {
     let mut replica = Replica::new();
-    for request in 0..troupe_base::limits::SHARD_WRITES_IN_FLIGHT_MAX as u64 {
-        replica.step(Event::RowsMissing {
-            request: RequestId(request),
-            recounts: Vec::new(),
-        });
+    for _ in 0..troupe_base::limits::SHARD_WRITES_IN_FLIGHT_MAX {
+        replica.step(Event::Distrusted);
+        replica.step(Event::StoreRow);
     }
     let refusal = replica
         .stage_removal(Removal::Dropped, &["k"], &Item::empty())

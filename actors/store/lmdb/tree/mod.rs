@@ -13,7 +13,7 @@ use super::page_cache::PageCache;
 use super::reserve::{DiskReserve, map_reserve_bytes};
 use super::snapshot::LmdbSnapshot;
 use crate::epoch::{CloseEvidence, FileIdentity};
-use crate::integrity::{DamagedRows, lost_files, witness};
+use crate::integrity::{lost_files, witness};
 use crate::keys::environment;
 use crate::platform;
 use crate::rows::{Keyspace, RowChange};
@@ -46,7 +46,6 @@ pub struct LmdbTree {
     cache: PageCache,
     /// Locked during every [`Tree::apply`], so that a compaction misses no change.
     compactor: Mutex<Compactor>,
-    damage: DamagedRows,
     /// Declared last, so that the lock is released after the environment is closed.
     _in_use: FolderLock,
 }
@@ -107,7 +106,6 @@ impl LmdbTree {
             reserve,
             file: DataFile::open(dir).map_err(io)?,
             compactor: Mutex::new(compactor),
-            damage: DamagedRows::default(),
             _in_use: in_use,
         };
         tree.extend_to_root();
@@ -131,11 +129,6 @@ impl LmdbTree {
         }
         self.extend_to_root();
         witness::write(&self.dir, self.nonce).map_err(|source| OpenError::io(&self.dir, source))
-    }
-
-    /// Item rows that readers found damaged.
-    pub fn damage(&self) -> &DamagedRows {
-        &self.damage
     }
 
     /// The environment's size.
@@ -262,7 +255,6 @@ impl Tree for LmdbTree {
         Ok(LmdbSnapshot::new(
             self.env.read_txn()?,
             &self.tables,
-            &self.damage,
             &self.cache,
         ))
     }

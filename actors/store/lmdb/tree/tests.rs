@@ -53,8 +53,7 @@ fn put(store: &NodeStore, name: &str) {
 fn names(store: &NodeStore) -> Vec<String> {
     let snapshot = store.snapshot().unwrap();
     let mut names = Vec::new();
-    let scanned = snapshot.scan_items(partition().hash, &KeyRange::all(), &mut |name, item| {
-        assert!(item.is_ok());
+    let scanned = snapshot.scan_items(partition().hash, &KeyRange::all(), &mut |name, _| {
         names.push(name.to_owned());
         ControlFlow::Continue(())
     });

@@ -10,7 +10,7 @@ use troupe_store::partition::StoredPartition;
 use troupe_store::range::KeyRange;
 use troupe_store::segments::Segment;
 use troupe_store::{
-    CommitError, Epoch, ScannedItem, ShardMeta, Snapshot, Store, StoreSnapshot, Write,
+    CommitError, Epoch, ShardMeta, Snapshot, Store, StoreSnapshot, StoredItem, Write,
 };
 use troupe_test_kit::model::{
     BUCKET, Model, commit, index, items, key, open_journalled, partition,
@@ -263,7 +263,7 @@ fn a_scan_stops_when_its_visitor_breaks<S: Store>(open: impl Fn(&Path) -> S) {
     }
     let snapshot = store.snapshot().unwrap();
     let mut seen = Vec::new();
-    let mut visit = |key: &str, _: ScannedItem<'_>| {
+    let mut visit = |key: &str, _: StoredItem<'_>| {
         seen.push(key.to_owned());
         if key == "b" {
             ControlFlow::Break(())
@@ -300,8 +300,8 @@ fn a_scan_skips_runs_of_tombstones_and_no_value<S: Store>(open: impl Fn(&Path) -
         for descending in [false, true] {
             let mut found = Vec::new();
             let mut tombstones = 0;
-            let mut visit = |key: &str, stored: ScannedItem<'_>| {
-                if stored.unwrap().item.is_tombstone() {
+            let mut visit = |key: &str, stored: StoredItem<'_>| {
+                if stored.item.is_tombstone() {
                     tombstones += 1;
                 } else {
                     found.push(key.parse::<usize>().unwrap());
@@ -375,7 +375,7 @@ fn a_segment_returns_its_partitions_and_their_items_by_hash<S: Store>(open: impl
                     .iter()
                     .find(|name| partition(name).hash == hash)
                     .unwrap();
-                assert_eq!(item.unwrap().item, model.item(name, sort_key));
+                assert_eq!(item.item, model.item(name, sort_key));
                 scanned.push((name.clone(), sort_key));
                 if scanned.len() == 3 {
                     ControlFlow::Break(())

@@ -338,7 +338,6 @@ pub(crate) fn start_shards(node: NodeId, peers: &Peers) -> (Shards, CommitterHan
         threads: vec![arbiter],
         may_vote: Arc::new(|_| true),
         may_read: Arc::new(|_| true),
-        has_peers: Arc::new(|_| false),
         quotas: Arc::new(|_| None),
     };
     (Shards::start(parts, &mut rand::rng()).unwrap(), committer)

@@ -131,8 +131,7 @@ impl Replica {
                     | Write::EmptyChange
                     | Write::PutAdoptedHistory(_)
                     | Write::RaiseFormat(_)
-                    | Write::Recount { .. }
-                    | Write::Rebuild { .. } => {
+                    | Write::Recount { .. } => {
                         0.hash(&mut hasher);
                     }
                 }

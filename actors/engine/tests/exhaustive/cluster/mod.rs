@@ -447,8 +447,7 @@ impl Cluster {
                 | Write::EmptyChange
                 | Write::PutAdoptedHistory(_)
                 | Write::RaiseFormat(_)
-                | Write::Recount { .. }
-                | Write::Rebuild { .. } => {}
+                | Write::Recount { .. } => {}
             }
         }
         self.feed(
@@ -522,7 +521,6 @@ fn newest_dot(writes: &[Write], writer: WriterId) -> Option<Dot> {
         | Write::EmptyChange
         | Write::PutAdoptedHistory(_)
         | Write::RaiseFormat(_)
-        | Write::Recount { .. }
-        | Write::Rebuild { .. } => None,
+        | Write::Recount { .. } => None,
     })
 }
