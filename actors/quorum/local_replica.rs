@@ -6,6 +6,7 @@
 use crate::error::ReadError;
 use crate::message::PageForm;
 use crate::page::items::{ItemEntry, ItemsReader, PageQuery, ReadProgress, SourcePage};
+use crate::page::key_order::is_page_of_range;
 use crate::page::merge::HashPage;
 use crate::page::outline::outline;
 use crate::page::partitions::{
@@ -471,7 +472,7 @@ pub fn read_items<'s>(
 /// charged to the budget here; the reader charges the returned ones.
 ///
 /// # Errors
-/// [`StoreError`] if the snapshot cannot be read.
+/// [`StoreError`] if the snapshot cannot be read, or returns rows out of order.
 pub(crate) fn items_page<'s>(
     snapshot: &'s impl Snapshot,
     partition: PartitionHash,
@@ -524,6 +525,11 @@ fn scan_page<'s>(
             } else {
                 snapshot.scan_items_skipping_runs(partition, range, &mut visit_row)?;
             }
+
+            let keys = page.items.iter().map(|(key, _)| &**key);
+            if !is_page_of_range(range, keys, page.upto.as_deref()) {
+                return Err(StoreError::items_out_of_order(partition));
+            }
         }
         Selection::Keys(keys) => {
             let mut is_spent = false;
@@ -557,7 +563,7 @@ fn is_listed(query: PageQuery<'_>, stored: &StoredItem<'_>) -> bool {
 /// Reads at most `rows_max` partitions, within the budget.
 ///
 /// # Errors
-/// [`StoreError`] if the snapshot cannot be read.
+/// [`StoreError`] if the snapshot cannot be read, or returns rows out of order.
 pub(crate) fn index_page(
     snapshot: &impl Snapshot,
     bucket: BucketId,
@@ -575,5 +581,10 @@ pub(crate) fn index_page(
         }
         ControlFlow::Continue(())
     })?;
+
+    let keys = page.rows.iter().map(|(key, _)| key.as_str());
+    if !is_page_of_range(range, keys, page.upto.as_deref()) {
+        return Err(StoreError::partitions_out_of_order(bucket));
+    }
     Ok(page)
 }

@@ -1,11 +1,11 @@
 //! Errors of reads and commits.
 
 use super::group::DeltaOverflow;
-use crate::keys::names;
+use crate::keys::{items, names, partitions};
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
-use troupe_base::ids::PartitionHash;
+use troupe_base::ids::{BucketId, PartitionHash};
 use troupe_base::limits::DISK_READ_TIMEOUT_S;
 
 /// What an operator does about a store that is too damaged to open. It deletes nothing, because the
@@ -33,6 +33,16 @@ impl StoreError {
     /// A partition has items, but the row with its bucket and key is missing.
     pub fn lost_name(hash: PartitionHash) -> StoreError {
         StoreError::corrupt(names::NAME, &hash.0)
+    }
+
+    /// A scan returned an item of this partition out of order, or outside the scanned range.
+    pub fn items_out_of_order(partition: PartitionHash) -> StoreError {
+        StoreError::corrupt(items::NAME, &partition.0)
+    }
+
+    /// A scan returned a partition of this bucket out of order, or outside the scanned range.
+    pub fn partitions_out_of_order(bucket: BucketId) -> StoreError {
+        StoreError::corrupt(partitions::NAME, &bucket.0)
     }
 
     pub(super) fn corrupt(keyspace: &'static str, key: &[u8]) -> StoreError {

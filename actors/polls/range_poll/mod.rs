@@ -31,6 +31,7 @@ use troupe_quorum::message::{
     WireSince,
 };
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, PageQuery, ReadProgress};
+use troupe_quorum::page::key_order::accept_if_in_order;
 use troupe_quorum::page::merge::MergedPage;
 use troupe_quorum::page::{ChangedKeys, PageBudget, PageLimits, Selection, weight};
 use troupe_quorum::range_read::fetch::{MergedPages, PageFailure, merged_pages};
@@ -504,7 +505,7 @@ async fn own_change(
     Some((key.sort_key, WireHash(hash)))
 }
 
-/// `None` if the replica fails or may not vote.
+/// `None` if the replica fails, may not vote, or lists its keys out of order.
 fn remote_changes<'r>(
     router: &'r Router,
     node: NodeId,
@@ -536,6 +537,10 @@ fn remote_changes<'r>(
         let since = match answer.since {
             WireSince::Everything => RowsSince::Everything,
             WireSince::Recent(keys) => {
+                // The hashes are matched with the keys by their positions.
+                if !accept_if_in_order(node, keys.is_sorted_by(|a, b| a < b)) {
+                    return None;
+                }
                 RowsSince::Recent(keys.into_iter().map(Into::into).collect())
             }
             WireSince::Unseen => RowsSince::Unseen,
@@ -607,13 +612,12 @@ async fn changed_keys(
     }
 
     let partition = partition.hash.0;
-    let selection = WireSelection::of(selection);
     let body = router
         .ask(
             node,
             &Message::ChangedKeys {
                 partition,
-                selection,
+                selection: WireSelection::of(selection),
                 marker: seen,
             },
         )
@@ -621,6 +625,11 @@ async fn changed_keys(
         .ok()?;
 
     let answer = ChangedKeysAnswer::decode(&body).ok()?;
+    let is_in_order = selection.has_page(answer.keys.iter().copied(), answer.upto);
+    if !accept_if_in_order(node, is_in_order) {
+        return None;
+    }
+
     let keys = answer.keys.into_iter().map(str::to_owned).collect();
     Some(ChangedKeys {
         keys,

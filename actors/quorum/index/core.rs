@@ -6,6 +6,7 @@
 //! it, their join has no values either.
 
 use crate::page::ResultLimit;
+use crate::page::key_order::{accept_if_in_order, is_page_of_range};
 use crate::page::merge::order;
 use crate::page::partitions::{CountedPartition, PartitionsPage};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -152,11 +153,18 @@ impl IndexRead {
         self.judge(key)
     }
 
-    /// Buffers a node's page.
+    /// Buffers a node's page. If the page is not in order, or not within the range that the node
+    /// was asked for, the node counts as [failed](Self::failed).
     pub fn page(&mut self, node: NodeId, page: PartitionsPage) {
         let Some(source) = self.sources.get_mut(&node) else {
             return;
         };
+        let keys = page.rows.iter().map(|row| row.key.as_str());
+        let is_in_order = |asked| is_page_of_range(asked, keys, page.upto.as_deref());
+        if !accept_if_in_order(node, source.rest.as_ref().is_some_and(is_in_order)) {
+            return self.failed(node);
+        }
+
         source.rows.extend(page.rows);
         source.voteless = page.voteless;
         match (page.upto, &mut source.rest) {

@@ -1,4 +1,5 @@
-//! Merges the pages of several replicas.
+//! Merges the pages of several replicas. Each page must have passed
+//! [`Selection::has_page`](super::Selection::has_page).
 
 use super::items::{ItemEntry, SourcePage};
 use std::borrow::Cow;

@@ -2,6 +2,7 @@
 //! Nothing here sends a request.
 
 pub mod items;
+pub mod key_order;
 pub mod merge;
 pub(crate) mod outline;
 pub mod partitions;

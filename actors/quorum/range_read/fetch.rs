@@ -5,6 +5,7 @@ use crate::local_replica::{self, PageReply, PageRequest, Pages, Vote};
 use crate::message::{Message, PageAnswer, PageForm, PageRows, WireHash, WireItem, WireQuery};
 use crate::page::Selection;
 use crate::page::items::{PageQuery, SourcePage};
+use crate::page::key_order::accept_if_in_order;
 use crate::page::merge::{
     HashPage, MergedPage, PageDifferences, ReplicaPage, differences, merge_differences,
     merge_fetched, merge_whole,
@@ -19,7 +20,7 @@ use troupe_base::limits::PAGE_ITEMS_MAX;
 
 /// Why replicas returned no merged page.
 pub enum PageFailure {
-    /// This replica did not answer, or may not vote.
+    /// This replica did not answer, may not vote, or returned a page that is out of order.
     Replica(NodeId),
     /// See [`Pages::TooLarge`].
     TooLarge(usize),
@@ -313,11 +314,35 @@ async fn ask_all(
         let reply = if *node == router.node() {
             local.take()
         } else {
-            remote.next().flatten()
+            // This node's own pages were checked when they were scanned.
+            let reply = remote.next().flatten();
+            reply.filter(|reply| {
+                accept_if_in_order(*node, are_in_order(&reply.pages, request.queries))
+            })
         };
         reply.ok_or(PageFailure::Replica(*node))
     };
     nodes.iter().map(reply).collect()
+}
+
+/// Returns whether each of `pages` is a valid page of its query. See [`Selection::has_page`].
+fn are_in_order(pages: &Pages<'_>, queries: &[PageQuery<'_>]) -> bool {
+    let mut selections = queries.iter().map(|query| query.selection);
+    match pages {
+        Pages::States(_, pages) => pages.iter().all(|page| {
+            let keys = page.items.iter().map(|(key, _)| &**key);
+            selections
+                .next()
+                .is_some_and(|selection| selection.has_page(keys, page.upto.as_deref()))
+        }),
+        Pages::Hashes(pages) => pages.iter().all(|page| {
+            let keys = page.rows.iter().map(|(key, _)| key.as_str());
+            selections
+                .next()
+                .is_some_and(|selection| selection.has_page(keys, page.upto.as_deref()))
+        }),
+        Pages::TooLarge(_) => true,
+    }
 }
 
 /// Resolves to `None` if the replica fails or may not vote.

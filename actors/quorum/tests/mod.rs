@@ -4,5 +4,6 @@ mod local_index;
 mod model;
 mod range_merge;
 mod range_read;
+mod unsorted_scan;
 mod write;
 mod write_plan;

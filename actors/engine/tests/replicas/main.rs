@@ -24,6 +24,7 @@ mod quotas;
 mod ranges;
 mod revocations;
 mod transactions;
+mod unsorted;
 mod votes;
 mod watches;
 mod writes;
