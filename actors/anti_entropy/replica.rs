@@ -101,6 +101,29 @@ pub trait LocalReplica {
     ) -> Result<Context, StoreError>;
 }
 
+/// Like [`LocalReplica::scan`], but fails at the first key that is out of order or outside `span`.
+///
+/// Otherwise a round could skip items and still end as if the replicas were equal. The peer's shard
+/// clock would then cover items that the peer lacks, which is how it records a deletion.
+pub(crate) fn scan_in_order(
+    replica: &dyn LocalReplica,
+    shard: ShardIndex,
+    span: &Span,
+    visit: &mut dyn FnMut(ItemKey, u64) -> ControlFlow<()>,
+) -> Result<(), StoreError> {
+    let mut rest = span.clone();
+    let mut result = Ok(());
+    replica.scan(shard, span, &mut |key, digest| {
+        if !rest.contains(shard, &key) {
+            result = Err(StoreError::items_out_of_order(key.partition));
+            return ControlFlow::Break(());
+        }
+        rest.after = Some(key.clone());
+        visit(key, digest)
+    })?;
+    result
+}
+
 /// Items of one segment, ascending by partition hash and sort key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Span {

@@ -74,3 +74,26 @@ pub(super) fn rest(
         false => Some(Vec::new()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
+    use troupe_causality::Context;
+    use troupe_shard::{ItemState, States};
+
+    #[test]
+    fn a_page_whose_keys_do_not_ascend_is_rejected() {
+        let partition = Partition::new(BucketId([7; 32]), PartitionKey::new("pk").unwrap());
+        let asked = Span::segment(Segment::of(partition.hash).index);
+        let state = |key| ItemState::lacking(partition.clone(), SortKey::new(key).unwrap());
+        for (keys, is_accepted) in [(["a", "b"], true), (["b", "a"], false), (["a", "a"], false)] {
+            let page = CopiedPage {
+                states: States::new(Context::empty(), keys.map(state).to_vec()),
+                is_cut: false,
+            };
+            let rest = rest(partition.shard(), vec![asked.clone()], &page);
+            assert_eq!(rest.is_some(), is_accepted, "{keys:?}");
+        }
+    }
+}

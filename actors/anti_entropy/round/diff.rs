@@ -2,7 +2,7 @@
 
 use super::responder::ResponseLimits;
 use crate::message::{ListedRows, SpanListing};
-use crate::replica::{FetchedStates, LocalReplica, Span};
+use crate::replica::{FetchedStates, LocalReplica, Span, scan_in_order};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use troupe_base::ids::{ItemKey, Partition, ShardIndex};
@@ -73,7 +73,7 @@ fn compare_items(
     let mut theirs = theirs.iter().peekable();
     let mut own_rows = 0;
     let mut reached = None;
-    replica.scan(shard, span, &mut |key, own| {
+    scan_in_order(replica, shard, span, &mut |key, own| {
         if own_rows == limits.response_rows {
             return ControlFlow::Break(());
         }
@@ -153,7 +153,7 @@ fn own_digest(
 ) -> Result<Option<u64>, StoreError> {
     let mut rows = 0;
     let mut sum = 0;
-    replica.scan(shard, span, &mut |_, digest| {
+    scan_in_order(replica, shard, span, &mut |_, digest| {
         rows += 1;
         sum ^= digest;
         if rows > limits.scan_rows {

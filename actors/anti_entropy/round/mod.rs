@@ -305,8 +305,15 @@ impl Round {
     }
 
     fn outcomes_copied(&mut self, asked: OutcomeSpan, page: CopiedPage) -> RoundOutput {
-        let after = page.states.outcomes.recorded.last().map(|(id, _)| *id);
-        if !page.states.items.is_empty() || (page.is_cut && after <= asked.after) {
+        let ids = page.states.outcomes.recorded.iter().map(|(id, _)| *id);
+        let after = ids.clone().next_back();
+        // The next page begins after the last id, so a misplaced id could skip others.
+        let is_in_order = asked
+            .after
+            .into_iter()
+            .chain(ids)
+            .is_sorted_by(|a, b| a < b);
+        if !page.states.items.is_empty() || !is_in_order || (page.is_cut && after.is_none()) {
             return RoundOutput::Abort;
         }
         self.phase = if page.is_cut {

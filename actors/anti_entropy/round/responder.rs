@@ -3,7 +3,7 @@
 use crate::message::{
     AntiEntropyRequest, AntiEntropyResponse, CopiedPage, ListedRows, SpanListing,
 };
-use crate::replica::{FetchedStates, LocalReplica, Span};
+use crate::replica::{FetchedStates, LocalReplica, Span, scan_in_order};
 use std::ops::ControlFlow;
 use troupe_base::ids::{ItemKey, ShardIndex};
 use troupe_base::knob::Knob;
@@ -174,7 +174,7 @@ fn list_span(
     let mut runs: Vec<(ItemKey, u64)> = Vec::new();
     let mut scanned = 0;
     let mut is_cut = false;
-    replica.scan(shard, span, &mut |key, digest| {
+    scan_in_order(replica, shard, span, &mut |key, digest| {
         if rows.len() == limits.list_rows {
             runs.extend(run_of(&mut rows));
         }

@@ -50,6 +50,8 @@ pub(super) struct TestReplica {
     pub(super) pending: VecDeque<(u64, Change)>,
     pub(super) register: Register,
     pub(super) newest_outcome_ms: Option<u64>,
+    /// Whether scans return the rows in the wrong order, as a damaged tree may.
+    pub(super) is_scan_reversed: bool,
     /// The newest uncommitted state of each item.
     overlay: BTreeMap<ItemKey, Item<'static>>,
     minted: u64,
@@ -97,6 +99,7 @@ impl TestReplica {
             pending: VecDeque::new(),
             register: Register::default(),
             newest_outcome_ms: None,
+            is_scan_reversed: false,
             overlay: BTreeMap::new(),
             minted: 0,
             next_batch: 0,
@@ -371,7 +374,11 @@ impl LocalReplica for TestReplica {
         span: &Span,
         visit: &mut dyn FnMut(ItemKey, u64) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        for (key, row) in &self.disk.rows {
+        let mut rows = self.disk.rows.iter();
+        while let Some((key, row)) = match self.is_scan_reversed {
+            true => rows.next_back(),
+            false => rows.next(),
+        } {
             let digest = digest(key, &row.item);
             if span.contains(shard, key) && digest != 0 && visit(key.clone(), digest).is_break() {
                 break;

@@ -43,6 +43,26 @@ fn a_replica_that_missed_writes_gets_them_and_gives_its_own() {
 }
 
 #[test]
+fn no_round_is_based_on_a_scan_that_is_out_of_order() {
+    let mut world = two_nodes();
+    let partition = &partitions(1)[0];
+    put(&mut world.nodes[0].replica, partition, "a");
+    put(&mut world.nodes[0].replica, partition, "b");
+    world.pass(3_000);
+
+    // The faulty replica neither responds with a listing nor compares its rows with one.
+    world.nodes[0].replica.is_scan_reversed = true;
+    put(&mut world.nodes[0].replica, partition, "c");
+    world.pass(10_000);
+    let items = |world: &World| [0, 1].map(|node| world.nodes[node].replica.live().len());
+    assert_eq!(items(&world), [3, 2]);
+
+    world.nodes[0].replica.is_scan_reversed = false;
+    world.pass(60_000);
+    assert_eq!(items(&world), [3, 3]);
+}
+
+#[test]
 fn a_large_partition_is_narrowed_down_to_the_item_that_differs() {
     let mut world = two_nodes();
     let partition = &partitions(1)[0];

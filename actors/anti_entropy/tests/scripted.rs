@@ -955,7 +955,9 @@ fn outcomes_are_copied_page_by_page_and_only_by_a_replica_that_catches_up() {
     );
     for (second, effects) in [
         (page(6, true, vec![]), "Merge, Outcomes"),
-        (page(5, false, vec![]), "Merge"),
+        (page(6, false, vec![]), "Merge"),
+        (page(4, false, vec![]), ""),
+        (page(5, false, vec![]), ""),
         (page(5, true, vec![]), ""),
         (page(6, false, vec![item]), ""),
     ] {
