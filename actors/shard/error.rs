@@ -44,7 +44,7 @@ pub enum WriteError {
     QuotaExceeded(#[from] QuotaExceeded),
     /// The replica's disk or map is full.
     #[error(
-        "a node that holds the item has no free space, nothing was stored: deletions still work"
+        "a node that holds the item has no free space or has lost its files, nothing was stored: if it is only full, deletions still work"
     )]
     InsufficientStorage(
         #[serde(skip)]

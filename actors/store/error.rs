@@ -62,6 +62,12 @@ pub enum CommitError {
     /// The file system is full. Reads and deletions still work.
     #[error("the disk is full: free space on it, or delete items")]
     DiskFull,
+    /// A file of the store is no longer at its path, so the next start would not find the writes.
+    /// Reads still work. Only a node's committer returns this error.
+    #[error(
+        "the store's files were removed or replaced: do not stop the node, and run `troupe status`"
+    )]
+    FilesMissing,
     /// The store is no longer reliable and must be reopened before it accepts another write.
     #[error("the store failed: {0}")]
     Broken(#[source] Failure),

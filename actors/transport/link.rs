@@ -109,6 +109,9 @@ pub enum DiskState {
     Full,
     /// It has answered no write for seconds.
     Stuck,
+    /// The store's files were removed, replaced or moved while the node has them open. All writes
+    /// are rejected, and reads continue.
+    StoreMissing,
 }
 
 /// Two running processes with the same node key, for example after its folder was copied.

@@ -143,9 +143,14 @@ pub(super) async fn of_replicas(admin: &Admin) -> GetClusterHealthResponse {
         format!("{by_quorum} of {SHARD_COUNT} shards have enough replicas that answer, vote in reads and take writes")
     });
 
+    // Such a node still serves reads, so `not_open` does not report it.
+    let store_missing = (admin.node.status().disk == DiskState::StoreMissing).then(|| {
+        "the store's files were removed or replaced: do not stop the node, and run `troupe status`".to_owned()
+    });
+
     GetClusterHealthResponse {
         status: status.to_owned(),
-        not_ready: not_open(admin).or(too_few),
+        not_ready: not_open(admin).or(store_missing).or(too_few),
         known_nodes: roles
             .keys()
             .chain(peers.keys())

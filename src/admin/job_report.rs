@@ -146,6 +146,7 @@ macro_rules! finding_kinds {
 finding_kinds! {
     // Clients are refused, or data is in danger.
     "critical" {
+        StoreMissing = "store_missing",
         Duplicate = "duplicate",
         NotServed = "not_served",
         CutOff = "cut_off",

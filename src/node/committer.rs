@@ -1,5 +1,6 @@
 //! The node's store and the committer that writes to it.
 
+use super::store_files::GuardedStore;
 use super::{NodeError, known_peers, vital};
 use actix::{Addr, Arbiter};
 use rand::Rng;
@@ -58,9 +59,10 @@ impl Committer {
         })?;
         let store = Arc::new(NodeStore::open_in(home, &options)?);
 
+        let guarded = GuardedStore::new(Arc::clone(&store) as _, home)
+            .map_err(|source| OpenError::io(home, source))?;
         let arbiter = vital::arbiter(beats, "committer")?;
-        let actor =
-            CommitterActor::start_on(&arbiter.handle(), Arc::clone(&store) as _, on_broken());
+        let actor = CommitterActor::start_on(&arbiter.handle(), Arc::new(guarded), on_broken());
         let handle = CommitterHandle::new(actor.clone().recipient());
         let background = [
             in_background(

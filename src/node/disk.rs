@@ -54,7 +54,13 @@ impl Disk {
         let check_committer = move || check_committer(actor.clone());
         let store = Arc::clone(&committer.store);
         let path = dir.join(FILE);
-        let touch = move || _ = whole_file::write(&path, b"1");
+        // Only the committer decides whether writes are accepted: a full disk may reject this file
+        // while the store still has room, and the file can be written after the store was removed.
+        let touch = move || {
+            if let Err(error) = whole_file::write(&path, b"1") {
+                log::warn!("the test write to {} failed: {error}", path.display());
+            }
+        };
         actix_rt::spawn(keep_watching(
             self.clone(),
             check_committer,
@@ -93,6 +99,7 @@ async fn keep_watching<Check: Future<Output = DiskState>>(
 async fn check_committer(committer: Addr<CommitterActor>) -> DiskState {
     match committer.send(CheckFreeSpace).await {
         Ok(Err(CommitError::MapFull | CommitError::DiskFull)) => DiskState::Full,
+        Ok(Err(CommitError::FilesMissing)) => DiskState::StoreMissing,
         // A failed store ends the process, and a committer ends only when the node stops.
         Ok(Ok(()) | Err(CommitError::Broken(_))) | Err(_) => DiskState::Writable,
     }

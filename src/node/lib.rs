@@ -28,6 +28,7 @@ mod servers;
 mod set_back;
 mod signals;
 mod snapshots;
+mod store_files;
 mod stored_data;
 mod threads;
 mod upkeep;

@@ -595,7 +595,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                 Err(error @ (CommitError::MapFull | CommitError::DiskFull)) => {
                     rows = rows.after_no_space().ok_or(error)?;
                 }
-                Err(error @ CommitError::Broken(_)) => return Err(error),
+                Err(error @ (CommitError::Broken(_) | CommitError::FilesMissing)) => {
+                    return Err(error);
+                }
             }
         }
     }
@@ -867,7 +869,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                         }
                     }
                 }
-                Err(broken @ CommitError::Broken(_)) => {
+                Err(broken @ (CommitError::Broken(_) | CommitError::FilesMissing)) => {
                     self.to_writer.notify_all();
                     return Err(broken);
                 }

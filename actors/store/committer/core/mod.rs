@@ -300,7 +300,9 @@ impl<B> CommitterCore<B> {
                 self.condition = StoreHealth::Broken(failure);
                 self.retries.push_front(group);
             }
-            Err(cause @ (CommitError::MapFull | CommitError::DiskFull)) => {
+            Err(
+                cause @ (CommitError::MapFull | CommitError::DiskFull | CommitError::FilesMissing),
+            ) => {
                 self.out_of_space(now_ms, group, cause);
             }
         }

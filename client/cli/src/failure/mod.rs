@@ -359,7 +359,7 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
             "Nothing was written. Try again; if it persists, check the server's log."
         }
         (Error::InsufficientStorage(_), _) => {
-            "Nothing was written. Free space on the server's disk."
+            "Nothing was written. Free space on the server's disk. If it is not full, run `troupe status` there before any restart."
         }
         (Error::QuotaExceeded(_), _) => "`k2v-cli du` shows what is stored, without deleted items.",
         (Error::Timeout { .. }, CallKind::Read) => {
