@@ -22,7 +22,7 @@ use troupe_base::limits::{HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S, SL
 use troupe_base::lock;
 use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_shard::{Shards, UnknownCause, WriteError};
-use troupe_transport::{Link, LinkState, Peers, RequestError, Subsystem};
+use troupe_transport::{DiskState, Link, LinkState, Peers, RequestError, Subsystem};
 
 type PeerReply = BoxFuture<'static, Result<Bytes, RequestError>>;
 
@@ -185,7 +185,8 @@ fn hedge_delay(candidates: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Du
 
 /// The replicas of `nodes` that can be asked at all, the nearest first. A replica whose link is
 /// down is left out. One that was never timed comes after the others, then those whose links
-/// are on probation, those with a slow disk, and those that have stopped answering pings.
+/// are on probation, those with a slow disk, those that fail every write because their store's
+/// files are missing, and those that have stopped answering pings.
 fn nearest_first(
     own: NodeId,
     nodes: &[NodeId],
@@ -197,6 +198,7 @@ fn nearest_first(
         Some(link) if link.is_up => {
             let troubles = [
                 link.is_suspected,
+                link.condition.disk == DiskState::StoreMissing,
                 link.condition.health.commit_ms > SLOW_COMMIT_MS,
                 !link.is_steady(now),
             ];
