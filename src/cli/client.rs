@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::iter::successors;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::time::{sleep, timeout};
 use troupe_admin::model::ErrorBody;
@@ -43,8 +43,8 @@ struct Socket {
 pub(super) enum ClientError {
     #[error(
         "the node is not running: nothing listens at {}. Start it with `troupe -c FILE server`, or name its \
-         configuration with -c",
-        .socket.display()
+         configuration with -c{}",
+        .socket.display(), removal_hint(.socket)
     )]
     NotRunning { socket: PathBuf },
     #[error("{} may not be opened by this user: run the command as the user that the node runs as", .socket.display())]
@@ -81,6 +81,16 @@ pub(super) enum ClientError {
         "the node answered with status {status}, but this version of the command cannot parse the response"
     )]
     UnexpectedResponse { status: StatusCode },
+}
+
+/// Returns advice for a node that may still be running, if the directory of its `socket` is
+/// missing. A restart would destroy the last copy of that node's data.
+fn removal_hint(socket: &Path) -> &'static str {
+    if socket.parent().is_none_or(Path::exists) {
+        return "";
+    }
+    ". If its process is in fact running, `metadata_dir` was removed: do not stop the node. Move that directory back, \
+     or create it again for the node's user, and run `troupe status`"
 }
 
 impl Client {

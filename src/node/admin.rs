@@ -1,6 +1,7 @@
 //! The servers of the admin API: one on the Unix socket for the commands, and one on a port if
 //! configured.
 
+use super::disk::Disk;
 use super::parts::NodeParts;
 use super::{NodeError, servers};
 use actix_http::Request;
@@ -8,7 +9,7 @@ use actix_web::App;
 use actix_web::dev::ServerHandle;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
@@ -19,12 +20,15 @@ use troupe_admin::{
     Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, PortTokens, Program, StoredData, findings,
     socket,
 };
+use troupe_base::job::Progress;
+use troupe_base::{blocking, job};
 use troupe_config::{Config, ConsistencySetting, ListenAddr};
 use troupe_control::layout::{Consistency, LayoutParameters};
 use troupe_gateway::edge;
 use troupe_gateway::edge::{BoundSocket, Certificate, ConnectionLimits, Listener};
 use troupe_gateway::metrics::Top;
 use troupe_gateway::watchdog::Beats;
+use troupe_transport::DiskState;
 
 /// Administration is rare: one thread per listener is plenty.
 const WORKERS: usize = 1;
@@ -40,7 +44,17 @@ pub(super) struct AdminServers {
     handles: Vec<ServerHandle>,
     /// The task that logs findings.
     logging: JoinHandle<()>,
+    /// The task that runs [`keep_socket`].
+    socket_keeper: JoinHandle<()>,
+    /// The server on the socket that [`keep_socket`] created last, if any.
+    replacement: Progress<Option<ServerHandle>>,
     socket: PathBuf,
+}
+
+/// What the servers of the admin API have in common.
+#[derive(Clone)]
+struct ServerSettings {
+    connection_limits: ConnectionLimits,
     failures: UnboundedSender<NodeError>,
 }
 
@@ -62,6 +76,7 @@ impl AdminServers {
         failures: &UnboundedSender<NodeError>,
     ) -> Result<AdminServers, NodeError> {
         let certificate = parts.node.certificates.admin.clone();
+        let disk = parts.node.prober.disk.clone();
         let engine = &parts.node.engine;
         let items = ConsoleItems::new(
             engine.replicas.clone(),
@@ -84,22 +99,32 @@ impl AdminServers {
         };
 
         let socket = config.admin_socket();
-        let failures = failures.clone();
+        let settings = ServerSettings {
+            connection_limits,
+            failures: failures.clone(),
+        };
         let bound = BoundSocket::Unix(socket::listen(&socket)?);
-        let logging = actix_rt::spawn(findings::keep_logging(admin.clone()));
-        let handles = Vec::new();
-        let path = socket.clone();
+        let on_socket = settings
+            .serve(admin.clone(), None, bound, None)
+            .map_err(cannot_listen(&ListenAddr::Unix(socket.clone())))?;
+
+        let replacement = Progress::default();
+        let socket_keeper = actix_rt::spawn(keep_socket(
+            socket.clone(),
+            disk,
+            admin.clone(),
+            settings.clone(),
+            replacement.clone(),
+        ));
         let mut servers = AdminServers {
             addr: None,
             api: admin.clone(),
-            handles,
-            logging,
-            socket: path,
-            failures,
+            handles: vec![on_socket],
+            logging: actix_rt::spawn(findings::keep_logging(admin.clone())),
+            socket_keeper,
+            replacement,
+            socket,
         };
-        servers
-            .serve(admin.clone(), None, bound, None, connection_limits)
-            .map_err(cannot_listen(&ListenAddr::Unix(socket)))?;
 
         if let Some((addr, bound)) = port {
             let admin = Admin {
@@ -113,9 +138,10 @@ impl AdminServers {
                 config.requests.log_partition_keys,
             );
             servers.addr = bound.addrs().first().copied();
-            servers
-                .serve(admin, Some(console), bound, certificate, connection_limits)
+            let on_port = settings
+                .serve(admin, Some(console), bound, certificate)
                 .map_err(cannot_listen(addr))?;
+            servers.handles.push(on_port);
         }
         Ok(servers)
     }
@@ -123,22 +149,26 @@ impl AdminServers {
     /// Stops accepting calls and finishes those in progress.
     pub(super) async fn stop(self) {
         self.logging.abort();
-        for handle in &self.handles {
+        self.socket_keeper.abort();
+        for handle in self.handles.iter().chain(&self.replacement.get()) {
             handle.stop(true).await;
         }
         // A leftover socket is harmless: a command finds no listener and reports that the node is
         // not running.
         let _ = std::fs::remove_file(&self.socket);
     }
+}
 
+impl ServerSettings {
+    /// Starts a server of the admin API on `bound`.
     fn serve(
-        &mut self,
+        &self,
         admin: Admin,
         console: Option<Console>,
         bound: BoundSocket,
         certificate: Option<Arc<Certificate>>,
-        connection_limits: ConnectionLimits,
-    ) -> io::Result<()> {
+    ) -> io::Result<ServerHandle> {
+        let region = admin.identity.region.as_str().into();
         let check_expect = {
             let admin = admin.clone();
             move |request: &Request| admin.check_expect(request)
@@ -152,22 +182,69 @@ impl AdminServers {
 
         let listener = Listener {
             name: "admin API",
-            region: self.api.identity.region.as_str().into(),
+            region,
             bound,
             certificate,
             workers: Some(WORKERS),
             drain_s: DRAIN_S,
-            capacity: connection_limits.admin(),
+            capacity: self.connection_limits.admin(),
             control: None,
             // Not watched: a slow admin call must not get a node restarted that still serves its
             // clients.
             beats: Beats::default(),
         };
         let server = edge::serve(listener, app, check_expect)?;
-        self.handles.push(server.handle());
+        let handle = server.handle();
         servers::run("admin API", server, &self.failures);
-        Ok(())
+        Ok(handle)
     }
+}
+
+/// Creates the admin socket again if it has disappeared together with the store, so that the
+/// operator can still export the data. Stores the new server in `replacement`. Never returns.
+///
+/// The directory is left to the operator, because `mv` would move the original directory into a new
+/// one instead of back to its place. The first server keeps running, because its socket may return.
+async fn keep_socket(
+    path: PathBuf,
+    disk: Disk,
+    admin: Admin,
+    settings: ServerSettings,
+    replacement: Progress<Option<ServerHandle>>,
+) {
+    let mut has_warned = false;
+    loop {
+        job::next_second().await;
+        if disk.state() != DiskState::StoreMissing || !is_vacant(&path).await {
+            continue;
+        }
+
+        // A server removes the file at its path when it stops, so it must stop before the next one
+        // starts.
+        let previous = replacement.lock().take();
+        if let Some(previous) = previous {
+            previous.stop(true).await;
+        }
+
+        let served = socket::listen(&path)
+            .map_err(io::Error::other)
+            .and_then(|bound| settings.serve(admin.clone(), None, BoundSocket::Unix(bound), None));
+        match &served {
+            Ok(_) => log::info!("the admin API listens on {} again", path.display()),
+            Err(error) if !has_warned => log::warn!("commands cannot reach this node: {error}"),
+            Err(_) => {}
+        }
+        has_warned = served.is_err();
+        *replacement.lock() = served.ok();
+    }
+}
+
+/// Returns whether the directory of `path` exists and has no entry of that name. An existing socket
+/// may belong to another process.
+async fn is_vacant(path: &Path) -> bool {
+    let path = path.to_owned();
+    let check = move || path.parent().is_some_and(Path::is_dir) && !path.exists();
+    blocking::run(check).await.unwrap_or(false)
 }
 
 fn entrance(config: &Config, bound: &BoundSocket, is_tls: bool) -> ConsoleEntrance {
