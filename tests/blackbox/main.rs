@@ -65,6 +65,7 @@ mod quotas;
 mod rates;
 mod read_batch;
 mod remote;
+mod removed_store;
 mod repairs;
 mod request_ids;
 mod restart;
