@@ -2,8 +2,8 @@
 //!
 //! | version | first release | what it means |
 //! |---|---|---|
-//! | 1 to 10 | none | Development builds. No release reads them. |
-//! | 11 | 0.1.0 | The first formats of frames, messages, the store, its journal, control rows, tokens and backups. |
+//! | 1 to 11 | none | Development builds. No release reads them. |
+//! | 12 | 0.1.0 | The first formats of frames, messages, the store, its checksums and journal, control rows, tokens and backups. |
 //!
 //! A change is a method of [`FormatVersion`], which the code asks before it writes the new form.
 //! `docs/design/upgrades.md` explains how a cluster's version rises, and how to add one.
@@ -24,7 +24,7 @@ pub struct FormatVersion(pub u8);
 
 impl FormatVersion {
     /// The version of the first release.
-    pub const FIRST: FormatVersion = FormatVersion(11);
+    pub const FIRST: FormatVersion = FormatVersion(12);
 }
 
 impl fmt::Display for FormatVersion {

@@ -1,13 +1,15 @@
-//! Scrubs and recounts: both read every item row and verify each partition against its rows.
+//! Scrubs, recounts and compactions, which an operator orders.
 //!
 //! ```text
-//! metadata_dir/repair      KIND STATE SHARD CORRECTED, or nothing
+//! metadata_dir/repair      KIND STATE SHARD CORRECTED PAGE_OFFSET, or nothing
 //! ```
 //!
-//! Both correct the counters and digests of partitions. A damaged row ends the repair with an
-//! error, and the store reports the row so that it gets salvaged.
+//! A recount reads every item, and corrects the counters and digests of partitions. A scrub also
+//! verifies every page of the store. Damage ends the repair with an error, and makes the node
+//! salvage its store.
 
 use crate::audit::{AuditReport, AuditStep, PartitionAudit};
+use crate::page_check;
 use std::fmt;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -81,8 +83,12 @@ struct RepairsInner {
 }
 
 impl Repairs {
-    /// Resumes a repair that the node's last run did not finish.
+    /// Resumes a repair that the node's last run did not finish, and starts the background check
+    /// of all pages.
     pub fn start(parts: RepairParts) -> Repairs {
+        let check = page_check::run(Arc::clone(&parts.store), parts.stop.clone());
+        parts.runtime.spawn(check);
+
         let repairs = Repairs(Arc::new(RepairsInner {
             parts,
             partition_lock: Mutex::default(),
@@ -237,7 +243,8 @@ impl RepairRun<'_> {
             };
             let outcome = match kind {
                 RepairKind::Compact => self.compact(),
-                _ => ShardIndex::new(done).map(|shard| self.shard(shard)),
+                RepairKind::Scrub => ShardIndex::new(done).map(|shard| self.scrub(shard)),
+                RepairKind::Recount => ShardIndex::new(done).map(|shard| self.shard(shard)),
             };
 
             // An operator may have paused, cancelled or restarted the repair meanwhile.
@@ -300,9 +307,7 @@ impl RepairRun<'_> {
             Err(error) => return Some(Err(error.to_string())),
         };
         self.copied += step.bytes as u64;
-        let used = tree
-            .stats()
-            .map_or(u64::MAX, |stats| stats.used_bytes.max(1));
+        let used = tree.stats().used_bytes.max(1);
         // Only the end of the compaction counts as all of it.
         let copied = self.copied.min(used - 1);
         let done = (u128::from(copied) * SHARD_COUNT as u128 / u128::from(used)) as usize;
@@ -326,6 +331,32 @@ impl RepairRun<'_> {
                     log::warn!("the compaction will not free the latest deletions: {error}");
                     return;
                 }
+            }
+        }
+    }
+
+    /// Recounts a shard, and verifies as large a share of the store's file. The pages are read in
+    /// the order of the file, so they do not belong to that shard.
+    fn scrub(&mut self, shard: ShardIndex) -> Outcome {
+        let tree = self.shared.parts.store.tree();
+        let share = |bytes: u64| bytes.div_ceil(SHARD_COUNT as u64) * (shard.index() as u64 + 1);
+        loop {
+            let offset = self.shared.progress.lock().page_offset;
+            let file_bytes = tree.stats().file_bytes;
+            if offset >= file_bytes.min(share(file_bytes)) {
+                return self.shard(shard);
+            }
+
+            let step = tree
+                .verify_pages(offset)
+                .map_err(|error| error.to_string())?;
+            let mut progress = self.shared.progress.lock();
+            if progress.run == self.run {
+                progress.page_offset = step.next_offset;
+            }
+            drop(progress);
+            if self.spend((step.next_offset - offset) as usize).is_break() {
+                return Ok(ControlFlow::Break(()));
             }
         }
     }
@@ -450,7 +481,7 @@ fn partitions(store: &NodeStore, shard: ShardIndex) -> Result<Vec<PartitionHash>
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairKind {
-    /// Reads every item, and corrects counters and digests.
+    /// Verifies every page, and corrects counters and digests.
     Scrub,
     /// Corrects counters and digests.
     Recount,
@@ -480,6 +511,8 @@ pub struct RepairProgress {
     pub corrected: u64,
     /// Why the last repair ended early.
     pub failure: Option<String>,
+    /// The offset in `data.mdb` up to which a scrub has verified the pages.
+    page_offset: u64,
     /// Identifies the thread that runs the repair.
     run: u64,
 }
@@ -492,6 +525,7 @@ impl RepairProgress {
             state,
             shards: 0,
             corrected: 0,
+            page_offset: 0,
             failure,
             run,
         }
@@ -504,15 +538,16 @@ impl RepairProgress {
             state,
             shards,
             corrected,
+            page_offset,
             ..
         } = self;
         match state {
             RepairState::Idle => String::new(),
             RepairState::Running => {
-                format!("{kind} running {shards} {corrected}\n")
+                format!("{kind} running {shards} {corrected} {page_offset}\n")
             }
             RepairState::Paused => {
-                format!("{kind} paused {shards} {corrected}\n")
+                format!("{kind} paused {shards} {corrected} {page_offset}\n")
             }
         }
     }
@@ -526,7 +561,7 @@ impl RepairProgress {
             .iter()
             .map(|number| number.parse().ok())
             .collect::<Option<_>>()?;
-        let [shards, corrected] = *numbers else {
+        let [shards, corrected, page_offset] = *numbers else {
             return None;
         };
 
@@ -545,6 +580,7 @@ impl RepairProgress {
         Some(RepairProgress {
             shards,
             corrected,
+            page_offset,
             ..RepairProgress::new(kind, state, 0)
         })
     }
@@ -573,6 +609,7 @@ mod tests {
             let progress = RepairProgress {
                 shards: 1000,
                 corrected: 1,
+                page_offset: 4096,
                 ..RepairProgress::new(kind, state, 0)
             };
             assert_eq!(RepairProgress::of_text(&progress.to_text()), Some(progress));
@@ -580,10 +617,10 @@ mod tests {
         let over = RepairProgress::new(RepairKind::Scrub, RepairState::Idle, 0);
         assert_eq!(RepairProgress::of_text(&over.to_text()), None);
         for text in [
-            "scrub running 1025 0",
-            "scrub running 1",
-            "wash running 1 0",
-            "scrub idle 1 0",
+            "scrub running 1025 0 0",
+            "scrub running 1 0",
+            "wash running 1 0 0",
+            "scrub idle 1 0 0",
         ] {
             assert_eq!(RepairProgress::of_text(text), None, "{text}");
         }

@@ -14,6 +14,23 @@ pub const DAMAGE_ADVICE: &str = "restore a snapshot of `metadata_dir`. If other 
     of the data, you can instead move everything except `node_key` out of that folder, and keep it \
     until the node has fetched the data from them";
 
+/// Stored bytes are not what was written. The text says which bytes, and how that was noticed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Damage(Box<str>);
+
+impl Damage {
+    pub fn new(description: impl Into<Box<str>>) -> Damage {
+        Damage(description.into())
+    }
+}
+
+impl From<Damage> for StoreError {
+    fn from(damage: Damage) -> StoreError {
+        StoreError::Unreadable(FailureCause::Damaged(damage).into())
+    }
+}
+
 /// A read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
@@ -30,6 +47,14 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Returns the damage that caused the error, or `None` if it has another cause.
+    pub fn damage(&self) -> Option<Damage> {
+        match self {
+            StoreError::Unreadable(failure) => failure.damage(),
+            StoreError::Corrupt { .. } => Some(Damage::new(self.to_string())),
+        }
+    }
+
     /// A partition has items, but the row with its bucket and key is missing.
     pub fn lost_name(hash: PartitionHash) -> StoreError {
         StoreError::corrupt(names::NAME, &hash.0)
@@ -73,6 +98,16 @@ pub enum CommitError {
     Broken(#[source] Failure),
 }
 
+impl CommitError {
+    /// Returns the damage that caused the error, or `None` if it has another cause.
+    pub fn damage(&self) -> Option<Damage> {
+        match self {
+            CommitError::Broken(failure) => failure.damage(),
+            CommitError::MapFull | CommitError::DiskFull | CommitError::FilesMissing => None,
+        }
+    }
+}
+
 impl From<FailureCause> for CommitError {
     fn from(cause: FailureCause) -> CommitError {
         CommitError::Broken(Failure::from(cause))
@@ -105,6 +140,14 @@ impl Failure {
     pub fn cause(&self) -> &FailureCause {
         &self.0
     }
+
+    fn damage(&self) -> Option<Damage> {
+        match self.cause() {
+            FailureCause::Damaged(damage) => Some(damage.clone()),
+            FailureCause::Corrupt { .. } => Some(Damage::new(self.to_string())),
+            _ => None,
+        }
+    }
 }
 
 impl From<FailureCause> for Failure {
@@ -124,6 +167,9 @@ impl Eq for Failure {}
 /// Why an environment failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FailureCause {
+    /// A page failed its verification. The store must be [salvaged](crate::salvage).
+    #[error("the store is damaged: {0}")]
+    Damaged(#[source] Damage),
     #[error("LMDB: {0}")]
     Lmdb(#[source] Box<dyn Error + Send + Sync>),
     /// A read, write or sync failed.
@@ -151,9 +197,6 @@ pub enum FailureCause {
         /// The row's key in hex, with a sort key as text.
         key: String,
     },
-    /// A row in which the tree records its journal has changed or is missing.
-    #[error("the record of the journal in `data.mdb` is damaged: {DAMAGE_ADVICE}")]
-    MarkDamaged,
     /// A partition's counters do not match its items.
     #[error("a counter of a partition would fall below zero")]
     Miscounted,

@@ -27,6 +27,7 @@ mod platform;
 pub mod range;
 pub mod readers;
 pub mod rows;
+pub mod salvage;
 pub mod schedule;
 pub mod segments;
 mod snapshot;
@@ -39,7 +40,7 @@ pub mod tree;
 mod write_set;
 
 pub use epoch::Epoch;
-pub use error::{CommitError, DAMAGE_ADVICE, Failure, FailureCause, StoreError};
+pub use error::{CommitError, DAMAGE_ADVICE, Damage, Failure, FailureCause, StoreError};
 pub use keys::buckets::TAG_BYTES as BUCKET_TAG_BYTES;
 pub use keys::items::ItemRow;
 

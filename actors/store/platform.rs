@@ -71,6 +71,23 @@ pub(crate) fn allocate(file: &File, bytes: u64) -> Result<(), Errno> {
     Err(Errno::OPNOTSUPP)
 }
 
+/// Whether an error means that the disk or the file system cannot deliver the stored bytes.
+pub(crate) fn is_unreadable(error: &std::io::Error) -> bool {
+    // ext4 and XFS report a failed checksum as EBADMSG and damaged metadata as EUCLEAN. ZFS reports
+    // a failed checksum as EBADE.
+    #[cfg(target_os = "linux")]
+    let codes = [
+        Errno::IO,
+        Errno::BADMSG,
+        Errno::UCLEAN,
+        Errno::BADE,
+        Errno::NODATA,
+    ];
+    #[cfg(not(target_os = "linux"))]
+    let codes = [Errno::IO];
+    Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
+}
+
 /// Makes the root page of the last transaction durable. Call it after each commit.
 ///
 /// LMDB flushes a transaction's other pages with `F_FULLFSYNC`, but writes its root page through a

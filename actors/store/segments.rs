@@ -200,7 +200,7 @@ impl SegmentDigests {
         self.write()[shard.index()] = Some(Box::new(sums));
     }
 
-    fn sums(&self, shard: ShardIndex) -> ShardSegments {
+    pub(crate) fn sums(&self, shard: ShardIndex) -> ShardSegments {
         *self.read()[shard.index()].as_deref().unwrap_or(&EMPTY)
     }
 

@@ -104,7 +104,8 @@ impl Timelines {
         Ok(())
     }
 
-    fn load_row(&self, key: &[u8], value: &[u8]) -> Option<()> {
+    /// Returns `None` if the row is damaged.
+    pub(crate) fn load_row(&self, key: &[u8], value: &[u8]) -> Option<()> {
         if key == ADOPTED_KEY {
             let (content, sum) = value.split_last_chunk()?;
             let is_whole = crc32c::crc32c(content) == u32::from_be_bytes(*sum);

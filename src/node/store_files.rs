@@ -17,8 +17,12 @@ use troupe_store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
 /// The files that hold the store's data, relative to `metadata_dir`.
 ///
 /// The store must keep each file open, so that its inode number is not reused, and must not
-/// replace it while the committer runs. A compaction replaces `data.mdb` only after that.
-const FILES: &[&str] = &["store/db/data.mdb", "store/db/journal"];
+/// replace it while the committer runs. A compaction replaces `data.mdb` and `data.sums` only after that.
+const FILES: &[&str] = &[
+    "store/db/data.mdb",
+    "store/db/data.sums",
+    "store/db/journal",
+];
 
 /// The store as the committer uses it: commits fail with [`CommitError::FilesMissing`] for as long
 /// as one of the [`FILES`] is not at its path. Readers use the store directly.

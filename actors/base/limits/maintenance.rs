@@ -24,6 +24,30 @@ pub const AUDIT_STEP_BYTES: usize = 4 << 20;
 /// ordinary disk reads.
 pub const REPAIR_BYTES_PER_S: u64 = 32 << 20;
 
+/// The bytes of `data.mdb` that one step of a page check reads. Checkpoints wait for the step.
+pub const PAGE_CHECK_STEP_BYTES: usize = 1 << 20;
+
+/// After this many starts without a clean stop or a finished page check, a store verifies all pages
+/// before it opens. Fewer would make a large store start slowly after ordinary power cuts.
+pub const UNCLEAN_STARTS_MAX: u32 = 3;
+
+/// `data.sums` is kept this many pages ahead of `data.mdb`, which takes 64 KiB. That is more than
+/// one transaction of a checkpoint adds.
+pub const CHECKSUM_FILE_HEADROOM_PAGES: u64 = 16 << 10;
+
+/// The most items in one transaction of a salvage. Each may change a different page of the index.
+pub const SALVAGE_STEP_ITEMS_MAX: usize = 16_384;
+
+/// The most ranges of lost keys that the report of a salvage lists. Further ones are only counted.
+pub const SALVAGE_REPORT_LINES_MAX: usize = 100_000;
+
+/// The most lines of that report that are also logged.
+pub const SALVAGE_LOG_LINES_MAX: usize = 50;
+
+/// The most damaged stores whose files a node keeps. If the store is damaged once more before the
+/// node has recovered, the node stops instead of filling a failing disk with copies.
+pub const DAMAGED_STORES_MAX: usize = 3;
+
 /// Bytes of pages that the background page check reads per second: 100 GB in seven hours. Requests
 /// do not wait for the check, so it can leave the disk and the page cache to them.
 pub const PAGE_CHECK_BYTES_PER_S: u64 = 4 << 20;

@@ -6,7 +6,7 @@
 //! part of a page, so it would have to read that page first.
 
 use super::header::JournalHeader;
-use super::{JournalFile, SECTOR_BYTES, write_zeros};
+use super::{JournalError, JournalFile, SECTOR_BYTES, write_zeros};
 use crate::platform;
 use rustix::fs::statvfs;
 use std::fs::File;
@@ -31,7 +31,7 @@ impl DiskFile {
     ///
     /// # Errors
     /// The I/O error; [`io::ErrorKind::NotFound`] if there is no journal.
-    pub(crate) fn open(dir: &Path) -> io::Result<DiskFile> {
+    fn open(dir: &Path) -> io::Result<DiskFile> {
         let file = File::options()
             .read(true)
             .write(true)
@@ -39,6 +39,18 @@ impl DiskFile {
         // No read-ahead: the replay asks for large pieces itself.
         platform::disable_read_ahead(&file);
         Ok(DiskFile(file))
+    }
+
+    /// Opens the journal in `dir`, which must have `header`.
+    ///
+    /// # Errors
+    /// [`JournalError::Foreign`] if it has another header, or the I/O error.
+    pub(crate) fn open_with(dir: &Path, header: JournalHeader) -> Result<DiskFile, JournalError> {
+        let file = DiskFile::open(dir)?;
+        if JournalHeader::read(&file)? != Some(header) {
+            return Err(JournalError::Foreign);
+        }
+        Ok(file)
     }
 
     /// Creates a journal in `dir`, replacing any existing file, and allocates its space.

@@ -222,6 +222,31 @@ impl<F: JournalFile> Journal<F> {
     }
 }
 
+/// Passes each record that the tree lacks to `apply`, like [`Journal::replay`], but does not write
+/// to the file. Returns the marks of a tree that holds all of these records.
+pub(crate) fn read_unapplied(
+    file: &impl JournalFile,
+    header: JournalHeader,
+    known: ReplayStart,
+    mut apply: impl FnMut(Arc<[u8]>),
+) -> Result<ReplayStart, ReplayError> {
+    let found = recovery::scan(file, header.environment, header.capacity)?;
+    let openings = found.iter().map(|found| found.head.stamp.opening);
+    let openings = openings.fold(known.openings, u64::max);
+
+    let chain = recovery::follow(found, known.applied, known.written)?;
+    for found in &chain {
+        apply(read_again(file, found)?.into());
+    }
+
+    let applied = chain.last().map_or(known.applied, |last| last.head.stamp);
+    Ok(ReplayStart {
+        applied,
+        written: applied.sequence,
+        openings,
+    })
+}
+
 /// Reads a record that the scan has found. The kernel may since have evicted a page that never
 /// reached the disk.
 fn read_again(file: &impl JournalFile, found: &IntactRecord) -> io::Result<Vec<u8>> {
@@ -323,7 +348,12 @@ impl Ring {
 pub enum JournalError {
     /// Reading or syncing the file failed.
     #[error(transparent)]
-    Io(#[from] io::Error),
+    Io(io::Error),
+    /// The file is missing or cut short.
+    #[error(
+        "it is missing or cut short ({0}): restore it and `data.mdb` together, from one copy. Or {DAMAGE_ADVICE}"
+    )]
+    Lost(#[source] io::Error),
     /// Durable records are missing.
     #[error("{0}: restore it and `data.mdb` together, from one copy. Or {DAMAGE_ADVICE}")]
     Gap(#[from] JournalGap),
@@ -341,10 +371,19 @@ pub enum JournalError {
     Unwritable(#[from] CommitError),
 }
 
+impl From<io::Error> for JournalError {
+    fn from(error: io::Error) -> JournalError {
+        match error.kind() {
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => JournalError::Lost(error),
+            _ => JournalError::Io(error),
+        }
+    }
+}
+
 impl From<ReplayError> for JournalError {
     fn from(error: ReplayError) -> JournalError {
         match error {
-            ReplayError::Io(error) => JournalError::Io(error),
+            ReplayError::Io(error) => error.into(),
             ReplayError::Gap(gap) => JournalError::Gap(gap),
         }
     }

@@ -4,13 +4,14 @@ use super::{Durability, JournalledStore, NodeStats, marks};
 use crate::integrity::{lost_files, witness};
 use crate::journal::disk::{self, DiskFile};
 use crate::journal::{JournalError, JournalHeader};
-use crate::lmdb::{CopyError, LmdbOptions, LmdbTree, OpenError, copy_rows};
-use crate::rows::Keyspace;
-use crate::{Epoch, StoreError};
+use crate::lmdb::{CopyError, LmdbOptions, LmdbTree, OpenError, check_stored_format, copy_rows};
+use crate::rows::{Keyspace, RowView};
+use crate::tree::Tree;
+use crate::{Epoch, StoreError, salvage};
 use std::fs;
 use std::io;
-use std::ops::ControlFlow;
-use std::path::Path;
+use std::ops::{Bound, ControlFlow};
+use std::path::{Path, PathBuf};
 use troupe_base::whole_file::{self, sync_dir};
 
 /// Options for opening the store of a node.
@@ -43,17 +44,21 @@ const MADE_TEXT: &str =
     "This node keeps what it stores in the folder `store`. If that is missing, restore it.\n";
 
 impl NodeStore {
-    /// Opens or creates the store of the node whose folder is `home`.
+    /// Opens or creates the store of the node whose folder is `home`. A damaged store is
+    /// [salvaged](crate::salvage) first, which takes about as long as writing all of its items.
     ///
     /// # Errors
-    /// [`OpenError`]; stored data is unchanged.
+    /// [`OpenError`]; no stored row is lost.
     pub fn open_in(home: &Path, options: &StoreOptions) -> Result<NodeStore, OpenError> {
-        let dir = &home.join(FOLDER);
+        let dir = &store_folder(home);
         let was_made = fs::exists(home.join(MADE)).map_err(|source| OpenError::io(home, source))?;
         fs::create_dir_all(dir).map_err(|source| OpenError::io(dir, source))?;
+        let _store_lock = salvage::lock_store(home)?;
+        salvage::finish_interrupted(home)?;
 
-        let files = dir.join(FILES);
+        let files = files_folder(home);
         lost_files::check(home, &files, was_made)?;
+        check_stored_format(&files)?;
         if !options.may_resume_epoch {
             witness::remove(&files).map_err(|source| OpenError::io(&files, source))?;
         }
@@ -66,7 +71,13 @@ impl NodeStore {
             bytes_max: options.journal_bytes_max,
             durability: options.durability,
         };
-        let store = NodeStore::open(&files, &tree, journal)?;
+        let store = match NodeStore::open(&files, &tree, journal) {
+            Err(OpenError::Damaged { damage, .. }) => {
+                salvage::salvage(home, options, &damage)?;
+                NodeStore::open(&files, &tree, journal)?
+            }
+            opened => opened?,
+        };
 
         if !was_made {
             // Syncing the parent makes the new folders survive a crash.
@@ -74,6 +85,24 @@ impl NodeStore {
             mark_made(home).map_err(|source| OpenError::io(home, source))?;
         }
         Ok(store)
+    }
+
+    /// Replaces the store of the stopped node in `home` with an empty one. The old files move to a
+    /// folder `damaged-N`, with `reason` as their [report](salvage::reports). To its peers, the node
+    /// then looks as if it had a new disk.
+    ///
+    /// Call it only after [`OpenError::Unusable`], and only if other replicas have all the data.
+    ///
+    /// # Errors
+    /// [`OpenError`]; the old store is then still in place.
+    pub fn replace_with_empty(
+        home: &Path,
+        options: &StoreOptions,
+        reason: &str,
+    ) -> Result<(), OpenError> {
+        let _store_lock = salvage::lock_store(home)?;
+        salvage::finish_interrupted(home)?;
+        salvage::replace_with_empty(home, options, reason)
     }
 
     /// Copies the current content of the store into `home`, a new folder that a node can start
@@ -100,6 +129,16 @@ impl NodeStore {
         copy_rows(&self.snapshot()?, &dir.join(FILES), on_progress)?;
         sync_dir(&dir).map_err(failed)
     }
+}
+
+/// The folder of the store of the node in `home`.
+pub(crate) fn store_folder(home: &Path) -> PathBuf {
+    home.join(FOLDER)
+}
+
+/// The folder of the files of that store.
+pub(crate) fn files_folder(home: &Path) -> PathBuf {
+    store_folder(home).join(FILES)
 }
 
 fn mark_made(home: &Path) -> io::Result<()> {
@@ -130,10 +169,8 @@ impl NodeStore {
         journal: JournalOptions,
     ) -> Result<NodeStore, OpenError> {
         let tree = LmdbTree::open(dir, options)?;
-        let failed = |source| OpenError::Journal {
-            path: dir.join(disk::NAME),
-            source,
-        };
+        let failed = |source| OpenError::journal(dir, source);
+        verify_rows_of_start(&tree).map_err(|error| failed(error.into()))?;
         let (file, header) = open_file(dir, &tree, options, journal.bytes_max).map_err(failed)?;
         JournalledStore::recover(tree, file, header, journal.durability).map_err(failed)
     }
@@ -167,7 +204,7 @@ impl NodeStore {
     /// [`StoreError::Unreadable`].
     pub fn stats(&self) -> Result<NodeStats, StoreError> {
         let snapshot = self.snapshot()?;
-        let mut tree = self.tree().stats()?;
+        let mut tree = self.tree().stats();
         tree.items = snapshot.rows(Keyspace::Items)?;
         tree.partitions = snapshot.rows(Keyspace::Partitions)?;
         Ok(NodeStats {
@@ -177,6 +214,17 @@ impl NodeStore {
     }
 }
 
+/// Verifies the rows that the engine reads when it starts, so that damage there leads to a salvage
+/// and not to a failed start.
+fn verify_rows_of_start(tree: &LmdbTree) -> Result<(), StoreError> {
+    let view = tree.view()?;
+    for keyspace in [Keyspace::Shards, Keyspace::Control] {
+        let mut rows = view.range(keyspace, (Bound::Unbounded, Bound::Unbounded), false)?;
+        rows.try_for_each(|row| row.map(drop))?;
+    }
+    Ok(())
+}
+
 /// Opens the tree's journal. If the tree has no record of one, any existing file is replaced.
 fn open_file(
     dir: &Path,
@@ -184,12 +232,8 @@ fn open_file(
     options: &LmdbOptions,
     journal_bytes_max: u64,
 ) -> Result<(DiskFile, JournalHeader), JournalError> {
-    if let Some(header) = marks::journal_of(tree)? {
-        let file = DiskFile::open(dir)?;
-        if JournalHeader::read(&file)? != Some(header) {
-            return Err(JournalError::Foreign);
-        }
-        return Ok((file, header));
+    if let Some(header) = marks::journal_of(&tree.view()?)? {
+        return Ok((DiskFile::open_with(dir, header)?, header));
     }
     let capacity = disk::capacity_for(dir, journal_bytes_max)?;
     let header = JournalHeader {

@@ -4,34 +4,31 @@
 use crate::journal::log::ReplayStart;
 use crate::journal::{JournalError, JournalHeader, Lsn};
 use crate::keys::environment::{self, APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY};
-use crate::rows::{Keyspace, RowChange, RowView};
+use crate::rows::{Keyspace, RowChange, RowView, damaged};
 use crate::tree::Tree;
-use crate::{CommitError, FailureCause, StoreError};
+use crate::{CommitError, StoreError};
 use troupe_base::format::FormatVersion;
 
 /// The header of the tree's journal; `None` if it never had one.
-pub(super) fn journal_of<T: Tree>(tree: &T) -> Result<Option<JournalHeader>, StoreError> {
-    let view = tree.view()?;
-    let numbers = numbers(&view, JOURNAL_KEY)?;
-    // The two rows are written together. A tree that has lost one must not get a new, empty
-    // journal.
-    if numbers.is_some() != view.row(Keyspace::Environment, OPENING_KEY)?.is_some() {
-        return Err(damaged());
-    }
-    Ok(numbers.map(|[environment, capacity]| JournalHeader {
-        environment,
-        capacity,
-    }))
+pub(crate) fn journal_of(view: &impl RowView) -> Result<Option<JournalHeader>, StoreError> {
+    Ok(
+        numbers(view, JOURNAL_KEY)?.map(|[environment, capacity]| JournalHeader {
+            environment,
+            capacity,
+        }),
+    )
 }
 
 /// Reads where replay starts. Fails if the tree belongs to another journal.
-pub(super) fn read<T: Tree>(tree: &T, header: JournalHeader) -> Result<ReplayStart, JournalError> {
-    if journal_of(tree)?.is_some_and(|own| own != header) {
+pub(crate) fn read(
+    view: &impl RowView,
+    header: JournalHeader,
+) -> Result<ReplayStart, JournalError> {
+    if journal_of(view)?.is_some_and(|own| own != header) {
         return Err(JournalError::Foreign);
     }
-    let view = tree.view()?;
-    let [opening, sequence, written] = numbers(&view, APPLIED_KEY)?.unwrap_or_default();
-    let [openings] = numbers(&view, OPENING_KEY)?.unwrap_or_default();
+    let [opening, sequence, written] = numbers(view, APPLIED_KEY)?.unwrap_or_default();
+    let [openings] = numbers(view, OPENING_KEY)?.unwrap_or_default();
     Ok(ReplayStart {
         applied: Lsn { opening, sequence },
         written,
@@ -40,7 +37,7 @@ pub(super) fn read<T: Tree>(tree: &T, header: JournalHeader) -> Result<ReplaySta
 }
 
 /// Records the journal's identity and the number of this opening.
-pub(super) fn write_opening<T: Tree>(
+pub(crate) fn write_opening<T: Tree>(
     tree: &T,
     header: JournalHeader,
     opening: u64,
@@ -52,7 +49,7 @@ pub(super) fn write_opening<T: Tree>(
 }
 
 /// Records the format version of the tree and its journal.
-pub(super) fn write_format(tree: &impl Tree, version: FormatVersion) -> Result<(), CommitError> {
+pub(crate) fn write_format(tree: &impl Tree, version: FormatVersion) -> Result<(), CommitError> {
     tree.apply(&mut std::iter::once(mark(
         FORMAT_KEY,
         &environment::encode_format(version),
@@ -61,12 +58,12 @@ pub(super) fn write_format(tree: &impl Tree, version: FormatVersion) -> Result<(
 
 /// Encodes the `applied` row: the last record that the tree holds completely, and the last of which
 /// it may hold some rows.
-pub(super) fn encode_applied(applied: Lsn, written: u64) -> Vec<u8> {
+pub(crate) fn encode_applied(applied: Lsn, written: u64) -> Vec<u8> {
     environment::encode_u64s([applied.opening, applied.sequence, written])
 }
 
 /// Applies rows in one transaction with the `applied` row.
-pub(super) fn apply<'r, T: Tree>(
+pub(crate) fn apply<'r, T: Tree>(
     tree: &T,
     rows: impl Iterator<Item = RowChange<'r>>,
     applied: &'r [u8],
@@ -89,9 +86,8 @@ fn numbers<const N: usize>(
     let Some(row) = view.row(Keyspace::Environment, key)? else {
         return Ok(None);
     };
-    environment::decode_u64s(row).map(Some).ok_or_else(damaged)
-}
-
-fn damaged() -> StoreError {
-    StoreError::Unreadable(FailureCause::MarkDamaged.into())
+    let numbers = environment::decode_u64s(row);
+    numbers
+        .map(Some)
+        .ok_or_else(|| damaged(view, environment::NAME, key))
 }

@@ -32,11 +32,12 @@
 //!   could hide a newer row, or a row could be in neither.
 
 mod folders;
-mod marks;
+pub(crate) mod marks;
 mod snapshot;
 mod store;
 
 pub use folders::{JournalOptions, NodeStore, StoreOptions};
+pub(crate) use folders::{files_folder, store_folder};
 pub use snapshot::JournalledSnapshot;
 pub use store::{CheckpointStep, JournalledStore};
 

@@ -17,6 +17,7 @@ use std::cmp::Ordering;
 use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::Arc;
+use troupe_base::limits::DELETED_RUN_ROWS_MIN;
 
 /// A view of a journalled store.
 pub struct JournalledSnapshot<V> {
@@ -40,6 +41,21 @@ impl<V: RowView> JournalledSnapshot<V> {
             tree,
             deleted_run_rows_min,
             is_consistent: false,
+        }
+    }
+
+    /// Returns a view of `tree` with the rows of `memtable` on top.
+    pub(crate) fn over_memtable(memtable: Memtable, tree: V) -> JournalledSnapshot<V> {
+        let tables = Memtables {
+            active: memtable,
+            frozen: None,
+            generation: 0,
+        };
+        JournalledSnapshot {
+            tables: Arc::new(tables),
+            tree,
+            deleted_run_rows_min: DELETED_RUN_ROWS_MIN,
+            is_consistent: true,
         }
     }
 
@@ -91,7 +107,7 @@ impl JournalledSnapshot<LmdbSnapshot<'_>> {
     /// How many rows a keyspace has.
     pub(super) fn rows(&self, keyspace: Keyspace) -> Result<u64, StoreError> {
         let beyond = self.rows_added_by_memtables(keyspace)?;
-        Ok(self.tree.rows(keyspace)?.saturating_add_signed(beyond))
+        Ok(self.tree.rows(keyspace).saturating_add_signed(beyond))
     }
 }
 

@@ -148,7 +148,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         durability: Durability,
     ) -> Result<JournalledStore<T, F>, JournalError> {
         let format = environment::read_format(&tree.view()?)?;
-        let known = marks::read(&tree, header)?;
+        let known = marks::read(&tree.view()?, header)?;
         let mut active = Memtable::default();
         let journal = Journal::replay(file, header, known, |record, _| active.insert(&record))?;
         marks::write_opening(&tree, header, journal.last().opening)?;

@@ -36,21 +36,20 @@ fn written(home: &Path) -> NodeStore {
     open(home).unwrap()
 }
 
-/// Hides a row, or flips its first bit.
-fn damage(store: &NodeStore, keyspace: Keyspace, key: &str, hides: bool) {
-    let mut row = store
-        .tree()
-        .view()
-        .unwrap()
+/// Flips the first bit of a row before the row is written, so that the page's checksum is valid.
+fn damage(store: &NodeStore, keyspace: Keyspace, key: &str) {
+    let view = store.tree().view().unwrap();
+    let mut row = view
         .row(keyspace, key.as_bytes())
         .unwrap()
         .unwrap()
         .to_vec();
+    drop(view);
     row[0] ^= 1;
     let change = RowChange {
         keyspace,
         key: key.as_bytes(),
-        value: (!hides).then_some(&row[..]),
+        value: Some(&row),
     };
     store.tree().apply(&mut std::iter::once(change)).unwrap();
 }
@@ -59,18 +58,15 @@ fn damage(store: &NodeStore, keyspace: Keyspace, key: &str, hides: bool) {
 fn check_refused(home: &Path, what: &str) {
     for _ in 0..2 {
         let error = open(home).map(drop).expect_err(what).to_string();
-        assert!(error.ends_with(DAMAGE_ADVICE), "{what}: {error}");
+        assert!(error.contains(DAMAGE_ADVICE), "{what}: {error}");
     }
 }
 
 #[test]
-fn a_changed_or_missing_row_about_the_journal_is_refused() {
-    for (keyspace, key, hides) in [
-        (Keyspace::Environment, "applied", false),
-        (Keyspace::Environment, "journal", true),
-    ] {
+fn a_changed_row_about_the_journal_is_refused() {
+    for key in ["applied", "journal"] {
         let home = tempfile::tempdir().unwrap();
-        damage(&written(home.path()), keyspace, key, hides);
+        damage(&written(home.path()), Keyspace::Environment, key);
         check_refused(home.path(), key);
     }
 }

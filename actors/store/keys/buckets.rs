@@ -27,6 +27,11 @@ pub(crate) fn encode(bucket: BucketId) -> Vec<u8> {
     [&bucket.0[..], &short_checksum(tag(&bucket), &bucket.0)].concat()
 }
 
+/// The inverse of [`encode`]; `None` if the row is damaged.
+pub(crate) fn decode(tag: &[u8], row: &[u8]) -> Option<BucketId> {
+    verified(tag, row)?.try_into().ok().map(BucketId)
+}
+
 /// The bucket with this tag; `None` if it has no row.
 ///
 /// # Errors
@@ -35,9 +40,9 @@ pub(crate) fn read(view: &impl RowView, tag: &[u8]) -> Result<Option<BucketId>, 
     let Some(row) = view.row(Keyspace::Buckets, tag)? else {
         return Ok(None);
     };
-    let id = verified(tag, row).and_then(|id| id.try_into().ok());
-    let id = id.ok_or_else(|| damaged(view, NAME, tag))?;
-    Ok(Some(BucketId(id)))
+    decode(tag, row)
+        .map(Some)
+        .ok_or_else(|| damaged(view, NAME, tag))
 }
 
 #[cfg(test)]

@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        assert_eq!(encode_format(FormatVersion::FIRST), [0, 0, 0, 11]);
+        assert_eq!(encode_format(FormatVersion::FIRST), [0, 0, 0, 12]);
         assert_eq!(encode_u64(0x0102), [0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(
             hex::encode(encode_u64s([1, 0x0203])),

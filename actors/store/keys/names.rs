@@ -54,22 +54,25 @@ pub(crate) fn decode(
     hash: PartitionHash,
     row: &[u8],
 ) -> Result<Option<NamesRow>, StoreError> {
-    let parts = || {
-        let (tag, row) = verified(&hash.0, row)?.split_at_checked(buckets::TAG_BYTES)?;
-        let (unlisted, name) = split_state(row)?;
-        Some((
-            tag,
-            unlisted,
-            PartitionKey::new(std::str::from_utf8(name).ok()?).ok()?,
-        ))
-    };
-    let Some((tag, unlisted, key)) = parts() else {
+    let Some((tag, unlisted, key)) = split(hash, row) else {
         return Ok(None);
     };
     Ok(buckets::read(view, tag)?.map(|bucket| NamesRow {
         partition: Partition { bucket, key, hash },
         unlisted,
     }))
+}
+
+/// Verifies a row, and returns its bucket tag, the state of an unlisted partition, and the
+/// partition key. Returns `None` if the row is damaged.
+pub(crate) fn split(
+    hash: PartitionHash,
+    row: &[u8],
+) -> Option<(&[u8], Option<PartitionState>, PartitionKey)> {
+    let (tag, row) = verified(&hash.0, row)?.split_at_checked(buckets::TAG_BYTES)?;
+    let (unlisted, name) = split_state(row)?;
+    let key = PartitionKey::new(std::str::from_utf8(name).ok()?).ok()?;
+    Some((tag, unlisted, key))
 }
 
 /// Like [`decode`], but reports a damaged row and fails.

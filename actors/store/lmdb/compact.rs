@@ -11,18 +11,15 @@
 //! Once all rows are copied, both files have the same content. The new file replaces the old one at
 //! a clean close, when there are no readers or writers. After any other stop it is discarded.
 
-use super::OpenError;
 use super::copy::CopyError;
-use super::destination::Destination;
+use super::destination::{CopyPosition, Destination, RowBatch};
 use super::reserve::DiskReserve;
+use super::{OpenError, replacement};
 use crate::keys::environment::{self, CLEAN_KEY};
 use crate::rows::{Keyspace, RowChange, RowView};
-use std::fs;
-use std::io::{self, ErrorKind};
-use std::ops::Bound;
+use std::io;
 use std::path::{Path, PathBuf};
 use troupe_base::limits::{CHECKPOINT_STEP_BYTES_MAX, COPY_FREE_BYTES_MIN};
-use troupe_base::whole_file::sync_dir;
 
 const FOLDER: &str = "compact";
 
@@ -42,10 +39,10 @@ pub(super) enum InstallStep {
     Marked,
     /// The new file is closed.
     Closed,
-    /// The new file has the old one's name.
-    Renamed,
-    /// The compaction's folder is removed.
-    CleanedUp,
+    /// The replacement is committed, so the next opening would finish it.
+    Committed,
+    /// The new files have taken the place of the old ones.
+    Finished,
 }
 
 /// Runs the compactions of one environment.
@@ -59,7 +56,7 @@ pub(super) struct Compactor {
 struct Compaction {
     file: Destination,
     /// The last row that was copied.
-    last: Option<(Keyspace, Vec<u8>)>,
+    last: Option<CopyPosition>,
     is_complete: bool,
 }
 
@@ -178,23 +175,22 @@ impl Compactor {
             return Ok(());
         }
 
-        file.close()?;
+        drop(file);
         if last == InstallStep::Closed {
             return Ok(());
         }
 
-        // The rename is atomic, so a crash leaves either the old file or the new one.
-        fs::rename(dir.join("data.mdb"), self.dir.join("data.mdb")).map_err(io)?;
-        sync_dir(&self.dir).map_err(io)?;
-        if last == InstallStep::Renamed {
+        replacement::commit(&self.dir, &dir).map_err(io)?;
+        if last == InstallStep::Committed {
             return Ok(());
         }
 
+        replacement::finish(&self.dir).map_err(io)?;
         log::info!(
             "{}: the compacted file took the place of the old one",
             self.dir.display()
         );
-        remove_leftover(&self.dir).map_err(io)
+        Ok(())
     }
 }
 
@@ -202,53 +198,22 @@ impl Compaction {
     fn begin(store: &Path) -> Result<Compaction, OpenError> {
         let dir = store.join(FOLDER);
         remove_leftover(store).map_err(|error| OpenError::io(&dir, error))?;
-        fs::create_dir_all(&dir).map_err(|error| OpenError::io(&dir, error))?;
         // Unlike a backup, a compaction also copies the store's own metadata.
         Ok(Compaction {
-            file: Destination::create(&dir)?,
+            file: Destination::create(&dir, None)?,
             last: None,
             is_complete: false,
         })
     }
 
     fn copy(self, view: &impl RowView) -> Result<(Compaction, usize), CopyError> {
-        let (first, mut low) = match &self.last {
-            Some((keyspace, key)) => (*keyspace, Bound::Excluded(key.clone())),
-            None => (Keyspace::ALL[0], Bound::Unbounded),
+        let batch = RowBatch::read(view, Keyspace::ALL, self.last.as_ref())?;
+        let advanced = Compaction {
+            file: self.file.append(&batch)?,
+            last: batch.end().or(self.last),
+            is_complete: batch.is_last,
         };
-
-        let mut rows = Vec::new();
-        let mut bytes = 0;
-        'rows: for keyspace in Keyspace::ALL
-            .into_iter()
-            .filter(|keyspace| *keyspace >= first)
-        {
-            let bounds = (low, Bound::Unbounded);
-            // Every further keyspace is copied from its beginning.
-            low = Bound::Unbounded;
-            for row in view.range(keyspace, bounds, false)? {
-                if bytes >= CHECKPOINT_STEP_BYTES_MAX {
-                    break 'rows;
-                }
-                let (key, value) = row?;
-                rows.push((keyspace, key, value));
-                bytes += key.len() + value.len();
-            }
-        }
-
-        let file = self.file.append(&rows)?;
-        let last = rows
-            .last()
-            .map(|(keyspace, key, _)| (*keyspace, key.to_vec()))
-            .or(self.last);
-        Ok((
-            Compaction {
-                file,
-                last,
-                is_complete: bytes < CHECKPOINT_STEP_BYTES_MAX,
-            },
-            bytes,
-        ))
+        Ok((advanced, batch.bytes))
     }
 }
 
@@ -260,8 +225,5 @@ fn discard(store: &Path) {
 }
 
 fn remove_leftover(store: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(store.join(FOLDER)) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    replacement::remove_folder(&store.join(FOLDER))
 }

@@ -5,19 +5,15 @@
 
 use super::OpenError;
 use super::databases::lock_folder;
-use super::destination::Destination;
+use super::destination::{Destination, RowBatch};
+use super::stored_files::UNFINISHED;
 use crate::StoreError;
 use crate::keys::environment::{self, FORMAT_KEY};
 use crate::rows::{Keyspace, RowChange, RowView};
 use std::fs;
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 use std::path::Path;
-use troupe_base::format::FormatVersion;
-use troupe_base::limits::CHECKPOINT_STEP_BYTES_MAX;
 use troupe_base::whole_file::sync_dir;
-
-/// The format number of an unfinished copy. Every version refuses it.
-const UNFINISHED: FormatVersion = FormatVersion(0);
 
 /// A copy or compaction failed.
 #[derive(Debug, thiserror::Error)]
@@ -47,36 +43,29 @@ pub(crate) fn copy_rows(
     let io = |source| OpenError::io(dir, source);
     fs::create_dir_all(dir).map_err(io)?;
     let in_use = lock_folder(dir)?;
-    let mut copy = Destination::create(dir)?.apply(&[environment_row(
+    let mut copy = Destination::create(dir, None)?.apply(&[environment_row(
         FORMAT_KEY,
         &environment::encode_format(UNFINISHED),
     )])?;
 
-    let mut rows = Vec::new();
-    let mut bytes = 0;
-    for keyspace in Keyspace::ALL
-        .into_iter()
-        .filter(|keyspace| *keyspace != Keyspace::Environment)
-    {
-        for row in view.range(keyspace, (Bound::Unbounded, Bound::Unbounded), false)? {
-            let (key, value) = row?;
-            rows.push((keyspace, key, value));
-            bytes += key.len() + value.len();
-            if bytes >= CHECKPOINT_STEP_BYTES_MAX {
-                copy = copy.append(&rows)?;
-                rows.clear();
-                if on_progress(std::mem::take(&mut bytes)).is_break() {
-                    return Err(CopyError::Cancelled);
-                }
-            }
+    let keyspaces = Keyspace::ALL.into_iter();
+    let keyspaces = keyspaces.filter(|keyspace| *keyspace != Keyspace::Environment);
+    let mut position = None;
+    loop {
+        let batch = RowBatch::read(view, keyspaces.clone(), position.as_ref())?;
+        copy = copy.append(&batch)?;
+        if batch.is_last {
+            break;
+        }
+        position = batch.end();
+        if on_progress(batch.bytes).is_break() {
+            return Err(CopyError::Cancelled);
         }
     }
 
     // Only the complete copy gets a format that a node can open.
     let format = environment::encode_format(environment::read_format(view)?);
-    copy.append(&rows)?
-        .apply(&[environment_row(FORMAT_KEY, &format)])?
-        .close()?;
+    drop(copy.apply(&[environment_row(FORMAT_KEY, &format)])?);
 
     // The lock files belong to this process. Opening the copy creates new ones.
     drop(in_use);

@@ -8,10 +8,7 @@
 //! counted at their worst case, so most of a reservation is left over. It is released once no row
 //! waits.
 
-use super::databases::Databases;
 use crate::platform;
-use crate::rows::Keyspace;
-use heed::{DatabaseStat, Env, RoTxn, WithoutTls};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io;
@@ -20,6 +17,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use troupe_base::limits::{STORE_GROWTH_BYTES, STORE_RESERVATION_BYTES};
 use troupe_base::platform::IS_PORTABLE;
+
+/// The name of LMDB's file in the folder of an environment.
+pub(crate) const NAME: &str = "data.mdb";
 
 /// A handle for growing the data file. LMDB has its own.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(super) enum Reservation {
 impl DataFile {
     /// For `dir/data.mdb`.
     pub(super) fn open(dir: &Path) -> io::Result<DataFile> {
-        let file = File::options().write(true).open(dir.join("data.mdb"))?;
+        let file = File::options().write(true).open(dir.join(NAME))?;
         let found = file.metadata()?;
         // A copied file may be sparse. Blocks past the end are allocated again, which costs
         // nothing.
@@ -95,7 +95,7 @@ impl DataFile {
     }
 
     /// Frees the blocks past the end of the file, if there are many. No pending row may depend on
-    /// them, and the caller must hold LMDB's write lock.
+    /// them, and the caller must be the only writer.
     ///
     /// # Errors
     /// The I/O error.
@@ -114,7 +114,7 @@ impl DataFile {
     }
 
     /// Appends a step of zeros, within the map size, if less than half a step is unused. The caller
-    /// must hold LMDB's write lock, so that no page is written past the end meanwhile.
+    /// must be the only writer, so that no page is written past the end meanwhile.
     ///
     /// # Errors
     /// The disk may be full. The step is only an optimisation.
@@ -160,44 +160,6 @@ pub struct StoreStats {
     pub items: u64,
     /// Partitions that the index lists.
     pub partitions: u64,
-}
-
-/// An environment's size as of its last commit.
-pub(super) struct PageUse {
-    pub(super) map_bytes: u64,
-    pub(super) file_bytes: u64,
-    page_bytes: u64,
-    root_pages: u64,
-}
-
-impl PageUse {
-    pub(super) fn of(env: &Env<WithoutTls>) -> PageUse {
-        let info = env.info();
-        let root = env.unnamed_database_stat();
-        let page_bytes = u64::from(root.page_size);
-        PageUse {
-            map_bytes: info.map_size as u64,
-            file_bytes: (info.last_page_number as u64 + 1) * page_bytes,
-            page_bytes,
-            // Two pages of roots, then the tree of the tables' names.
-            root_pages: 2 + pages(&root),
-        }
-    }
-
-    /// Bytes of pages in use in `txn`. The size of the free list is estimated, because LMDB does
-    /// not report it.
-    pub(super) fn used_bytes(&self, tables: &Databases, txn: &RoTxn<'_>) -> heed::Result<u64> {
-        let mut used = self.root_pages;
-        for keyspace in Keyspace::ALL {
-            used += pages(&tables.of(keyspace).stat(txn)?);
-        }
-        let free = (self.file_bytes / self.page_bytes).saturating_sub(used);
-        Ok((used + free / 256) * self.page_bytes)
-    }
-}
-
-pub(super) fn pages(table: &DatabaseStat) -> u64 {
-    (table.branch_pages + table.leaf_pages + table.overflow_pages) as u64
 }
 
 #[cfg(test)]

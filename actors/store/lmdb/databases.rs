@@ -1,14 +1,14 @@
 //! The named LMDB databases of an environment, one for each keyspace.
 
-use super::error::{OpenAbort, OpenError};
+use super::error::OpenError;
 use crate::Epoch;
 use crate::keys::{
     buckets, deleted_runs, environment, expiries, items, names, outcomes, partitions, shards,
     unlisted, values,
 };
-use crate::rows::{Keyspace, RowChange};
+use crate::rows::Keyspace;
 use heed::types::Bytes;
-use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, RwTxn, WithoutTls};
+use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, WithoutTls};
 use rustix::io::Errno;
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
@@ -23,37 +23,16 @@ pub(super) type RowTable<'e> = Database<'e, Bytes, Bytes>;
 pub(super) struct Databases([RowTable<'static>; Keyspace::ALL.len()]);
 
 impl Databases {
-    /// Opens all databases, or creates all. `prepare` gets the keyspace `environment` within the
-    /// same transaction.
-    pub(super) fn open(
-        env: &Env<WithoutTls>,
-        prepare: impl FnOnce(&mut RwTxn<'_>, RowTable<'_>) -> Result<(), OpenAbort>,
-    ) -> Result<Databases, OpenAbort> {
+    /// Opens all databases, and creates those that are missing. Only a new file lacks any.
+    pub(super) fn open(env: &Env<WithoutTls>) -> heed::Result<Databases> {
         let created = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
-            let mut missing = Vec::new();
-            for name in Keyspace::ALL.map(name_of) {
-                if opener
-                    .open_database::<Bytes, Bytes>(txn, Some(name))?
-                    .is_none()
-                {
-                    missing.push(name);
-                }
-            }
-
             let mut tables =
                 [opener.create_database(txn, Some(environment::NAME))?; Keyspace::ALL.len()];
             for keyspace in Keyspace::ALL {
                 tables[keyspace.index()] =
                     opener.create_database::<Bytes, Bytes>(txn, Some(name_of(keyspace)))?;
             }
-            prepare(txn, tables[Keyspace::Environment.index()])?;
-
-            // After `prepare`, which refuses other formats: they may have other keyspaces.
-            let is_new = missing.len() == tables.len();
-            if !is_new && !missing.is_empty() {
-                return Err(OpenAbort::KeyspaceLost(missing[0]));
-            }
-            Ok::<_, OpenAbort>(CommitOrAbort::<_, ()>::Commit(tables))
+            Ok::<_, heed::Error>(CommitOrAbort::<_, ()>::Commit(tables))
         })?;
         Ok(Databases(created.unwrap_commit()))
     }
@@ -62,27 +41,10 @@ impl Databases {
     pub(super) fn of(&self, keyspace: Keyspace) -> &RowTable<'static> {
         &self.0[keyspace.index()]
     }
-
-    /// Writes or removes one row.
-    pub(super) fn apply(&self, txn: &mut RwTxn<'_>, row: &RowChange<'_>) -> heed::Result<()> {
-        let table = self.of(row.keyspace);
-        let Some(value) = row.value else {
-            return table.delete(txn, row.key).map(drop);
-        };
-        // LMDB merges nearly empty pages only after a removal, never after a row shrinks.
-        let shrinks = row.keyspace == Keyspace::Items
-            && table
-                .get(txn, row.key)?
-                .is_some_and(|stored| stored.len() > value.len());
-        if shrinks {
-            table.delete(txn, row.key)?;
-        }
-        table.put(txn, row.key, value)
-    }
 }
 
 /// The name of a keyspace's database.
-pub(super) fn name_of(keyspace: Keyspace) -> &'static str {
+pub(crate) fn name_of(keyspace: Keyspace) -> &'static str {
     match keyspace {
         Keyspace::Items => items::NAME,
         Keyspace::Partitions => partitions::NAME,
@@ -114,7 +76,7 @@ pub struct LmdbOptions {
 
 /// Keeps every other process out of a folder for as long as it is held.
 #[derive(Debug)]
-pub(super) struct FolderLock(File);
+pub(crate) struct FolderLock(File);
 
 impl Drop for FolderLock {
     fn drop(&mut self) {
@@ -125,7 +87,7 @@ impl Drop for FolderLock {
 }
 
 /// Locks a folder exclusively. LMDB's own lock admits several processes.
-pub(super) fn lock_folder(dir: &Path) -> Result<FolderLock, OpenError> {
+pub(crate) fn lock_folder(dir: &Path) -> Result<FolderLock, OpenError> {
     let path = dir.join("in-use");
     let file = File::options()
         .create(true)
@@ -146,7 +108,7 @@ pub(super) fn lock_folder(dir: &Path) -> Result<FolderLock, OpenError> {
     unsafe_code,
     reason = "LMDB maps a file into memory; the proof is at the block"
 )]
-pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<WithoutTls>, OpenAbort> {
+pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<WithoutTls>, OpenError> {
     let page_bytes = 1 << 16; // A multiple of every page size in use.
     let mut open = EnvOpenOptions::new().read_txn_without_tls();
     open.map_size(
@@ -167,17 +129,17 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
 
     opened.map_err(|error| match error {
         heed::Error::Io(cause) if cause.kind() == ErrorKind::OutOfMemory => {
-            OpenAbort::Known(OpenError::AddressSpace {
+            OpenError::AddressSpace {
                 dir: dir.to_path_buf(),
                 map_size,
-            })
+            }
         }
         heed::Error::Io(cause) if Errno::from_io_error(&cause) == Some(Errno::NODEV) => {
-            OpenAbort::Known(OpenError::NoMemoryMaps {
+            OpenError::NoMemoryMaps {
                 dir: dir.to_path_buf(),
-            })
+            }
         }
-        error => OpenAbort::Lmdb(error),
+        error => OpenError::lmdb(dir, error),
     })
 }
 

@@ -2,87 +2,125 @@
 //! machine a second map of the store's size does not fit into the address space.
 
 use super::OpenError;
-use super::data_file::{DataFile, PageUse};
-use super::databases::{Databases, open_environment};
-use crate::platform;
-use crate::rows::{Keyspace, RowChange};
-use heed::{Env, MdbError, PutFlags, RwTxn, WithoutTls};
+use super::environment::{Environment, WriteError};
+use super::guarded_txn::GuardedTxn;
+use super::stored_files::{StoredFiles, Verification};
+use crate::StoreError;
+use crate::rows::{Keyspace, RowChange, RowView};
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use troupe_base::limits::{COPY_MAP_GROWTH_PARTS, COPY_MAP_STEP_BYTES};
+use troupe_base::limits::{CHECKPOINT_STEP_BYTES_MAX, COPY_MAP_GROWTH_PARTS, COPY_MAP_STEP_BYTES};
 
-/// An environment without readers. A write that fails closes it and leaves its files.
+/// An environment without readers. Dropping it closes it. A write that fails closes it and leaves
+/// its files.
 #[derive(Debug)]
 pub(super) struct Destination {
-    env: Env<WithoutTls>,
-    tables: Databases,
+    env: Environment,
     dir: PathBuf,
     map_size: usize,
 }
 
+/// Consecutive rows of a store, in the order of keyspaces and keys.
+///
+/// The rows are copied out of the memory map as soon as they are verified. Borrowed rows could be
+/// evicted, come back damaged, and get a fresh checksum in the destination.
+pub(super) struct RowBatch {
+    rows: Vec<(Keyspace, Vec<u8>, Vec<u8>)>,
+    /// The bytes of the keys and values.
+    pub(super) bytes: usize,
+    /// Whether the batch ends with the last row of the store.
+    pub(super) is_last: bool,
+}
+
+/// The keyspace and the key of the last row that was copied.
+pub(super) type CopyPosition = (Keyspace, Vec<u8>);
+
 impl Destination {
     /// Creates empty tables in `dir`, which no other process may use.
-    pub(super) fn create(dir: &Path) -> Result<Destination, OpenError> {
-        Destination::open(dir.to_path_buf(), COPY_MAP_STEP_BYTES)
+    pub(super) fn create(dir: &Path, page_bytes: Option<usize>) -> Result<Destination, OpenError> {
+        Ok(Destination {
+            env: Environment::create(dir, COPY_MAP_STEP_BYTES, page_bytes)?,
+            dir: dir.to_path_buf(),
+            map_size: COPY_MAP_STEP_BYTES,
+        })
     }
 
     /// Adds rows that sort after all earlier ones, in one transaction. Such rows fill their pages.
-    pub(super) fn append(
-        self,
-        rows: &[(Keyspace, &[u8], &[u8])],
-    ) -> Result<Destination, OpenError> {
-        self.commit(|tables, txn| {
-            rows.iter().try_for_each(|(keyspace, key, value)| {
-                tables
-                    .of(*keyspace)
-                    .put_with_flags(txn, PutFlags::APPEND, key, value)
-            })
+    pub(super) fn append(self, batch: &RowBatch) -> Result<Destination, OpenError> {
+        let rows = batch.rows.iter();
+        let changes = rows.clone().map(|(keyspace, key, value)| RowChange {
+            keyspace: *keyspace,
+            key,
+            value: Some(value),
+        });
+        self.commit(&changes.collect::<Vec<_>>(), |txn| {
+            rows.clone()
+                .try_for_each(|(keyspace, key, value)| txn.append(*keyspace, key, value))
         })
     }
 
     /// Changes any rows, in one transaction.
     pub(super) fn apply(self, rows: &[RowChange<'_>]) -> Result<Destination, OpenError> {
-        self.commit(|tables, txn| rows.iter().try_for_each(|row| tables.apply(txn, row)))
-    }
-
-    /// Closes the file at the length that its root page states.
-    pub(super) fn close(self) -> Result<(), OpenError> {
-        let covered = DataFile::open(&self.dir)
-            .and_then(|file| file.extend_to(PageUse::of(&self.env).file_bytes));
-        self.env.prepare_for_closing().wait();
-        covered.map_err(|error| OpenError::io(&self.dir, error))
-    }
-
-    fn open(dir: PathBuf, map_size: usize) -> Result<Destination, OpenError> {
-        let env = open_environment(&dir, map_size).map_err(|abort| abort.at(&dir))?;
-        let tables = Databases::open(&env, |_, _| Ok(())).map_err(|abort| abort.at(&dir))?;
-        Ok(Destination {
-            env,
-            tables,
-            dir,
-            map_size,
-        })
+        self.commit(rows, |txn| rows.iter().try_for_each(|row| txn.apply(row)))
     }
 
     /// Repeats the transaction in a larger map until it fits, or the address space is used up.
     fn commit(
         mut self,
-        write: impl Fn(&Databases, &mut RwTxn<'_>) -> heed::Result<()>,
+        changes: &[RowChange<'_>],
+        write: impl Fn(&mut GuardedTxn<'_, '_>) -> Result<(), WriteError>,
     ) -> Result<Destination, OpenError> {
         loop {
-            let committed = self.env.write_txn().and_then(|mut txn| {
-                write(&self.tables, &mut txn)?;
-                txn.commit()?;
-                platform::flush_root(&self.env)
-            });
-            match committed {
+            match self.env.commit(changes, &write) {
                 Ok(()) => return Ok(self),
-                Err(heed::Error::Mdb(MdbError::MapFull)) => {
+                Err(WriteError::MapFull) => {
                     let step = COPY_MAP_STEP_BYTES.max(self.map_size / COPY_MAP_GROWTH_PARTS);
-                    self.env.prepare_for_closing().wait();
-                    self = Destination::open(self.dir, self.map_size.saturating_add(step))?;
+                    self.map_size = self.map_size.saturating_add(step);
+                    drop(self.env);
+                    let files = StoredFiles::read(&self.dir, Verification::Roots)?;
+                    self.env = Environment::open(&self.dir, files, self.map_size)?;
                 }
-                Err(error) => return Err(OpenError::lmdb(&self.dir, error)),
+                Err(error) => return Err(error.at(&self.dir)),
             }
         }
+    }
+}
+
+impl RowBatch {
+    /// Reads about [`CHECKPOINT_STEP_BYTES_MAX`] of the rows that follow `after` in `keyspaces`,
+    /// which must ascend.
+    pub(super) fn read(
+        view: &impl RowView,
+        keyspaces: impl IntoIterator<Item = Keyspace>,
+        after: Option<&CopyPosition>,
+    ) -> Result<RowBatch, StoreError> {
+        let mut batch = RowBatch {
+            rows: Vec::new(),
+            bytes: 0,
+            is_last: false,
+        };
+        for keyspace in keyspaces {
+            let low = match after {
+                Some((last, _)) if keyspace < *last => continue,
+                Some((last, key)) if keyspace == *last => Bound::Excluded(key.clone()),
+                Some(_) | None => Bound::Unbounded,
+            };
+            for row in view.range(keyspace, (low, Bound::Unbounded), false)? {
+                if batch.bytes >= CHECKPOINT_STEP_BYTES_MAX {
+                    return Ok(batch);
+                }
+                let (key, value) = row?;
+                batch.rows.push((keyspace, key.to_vec(), value.to_vec()));
+                batch.bytes += key.len() + value.len();
+            }
+        }
+        batch.is_last = true;
+        Ok(batch)
+    }
+
+    /// Returns the position of the last row, or `None` if the batch is empty.
+    pub(super) fn end(&self) -> Option<CopyPosition> {
+        let (keyspace, key, _) = self.rows.last()?;
+        Some((*keyspace, key.clone()))
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::error::DAMAGE_ADVICE;
 use crate::integrity::lost_files::FileLoss;
-use crate::journal::JournalError;
-use crate::{CommitError, FailureCause, StoreError};
-use heed::MdbError;
+use crate::journal::{JournalError, disk};
+use crate::salvage::SalvageError;
+use crate::{Damage, FailureCause};
 use std::io;
 use std::path::{Path, PathBuf};
 use troupe_base::format::{FormatVersion, SUPPORTED};
@@ -41,15 +41,35 @@ pub enum OpenError {
         /// The folder to clear in order to start empty.
         home: PathBuf,
     },
-    /// Its rows cannot be read.
-    #[error(transparent)]
-    Unreadable(#[from] StoreError),
-    /// A row that every environment has is missing or unreadable.
-    #[error("{} is not a store, or is corrupt: row `{row}`", dir.display())]
-    Corrupt { dir: PathBuf, row: &'static str },
-    /// The tree has lost a whole keyspace.
-    #[error("{}: `data.mdb` has lost its keyspace `{name}`: {DAMAGE_ADVICE}", dir.display())]
-    KeyspaceLost { dir: PathBuf, name: &'static str },
+    /// A build from before the first release wrote it.
+    #[error(
+        "{} has format version {found}, which only development builds have written, and this program supports {SUPPORTED}: \
+         export the items with the build that wrote the store, and import them into a new one. The store is unchanged",
+        dir.display()
+    )]
+    UnreleasedFormat { dir: PathBuf, found: FormatVersion },
+    /// The store is a snapshot that was not finished.
+    #[error("{} is an unfinished copy of a store: restore another snapshot", dir.display())]
+    Unfinished { dir: PathBuf },
+    /// The store is damaged, and must be [salvaged](crate::salvage) before it is opened.
+    /// [`NodeStore::open_in`](crate::journalled::NodeStore::open_in) does that, and returns this
+    /// error only if the salvaged store is damaged again at once.
+    #[error(
+        "{}: the store is damaged: {damage}. Check the disk and the memory, and start the node again. If the error \
+         returns, replace the disk, and {DAMAGE_ADVICE}",
+        dir.display()
+    )]
+    Damaged { dir: PathBuf, damage: Damage },
+    /// The store is too damaged for a salvage. Its rows are unchanged.
+    #[error("{}: the store is damaged: {cause}", dir.display())]
+    Unusable { dir: PathBuf, cause: Unusable },
+    /// The store is damaged, and its salvage has failed. Its rows are unchanged.
+    #[error(
+        "{}: the store is damaged, and cannot be salvaged now: {cause}. The store is unchanged. You can instead \
+         {DAMAGE_ADVICE}",
+        dir.display()
+    )]
+    NotSalvaged { dir: PathBuf, cause: SalvageError },
     /// The node's user may not use the folder, or a file in it.
     #[error(
         "{}: permission denied. If another user, such as root, has copied files there, give \
@@ -83,33 +103,58 @@ pub enum OpenError {
     Lmdb { dir: PathBuf, source: heed::Error },
 }
 
-/// Why the opening transaction was aborted.
-pub(super) enum OpenAbort {
-    Known(OpenError),
-    KeyspaceLost(&'static str),
-    Lmdb(heed::Error),
-}
-
-impl OpenAbort {
-    pub(super) fn at(self, dir: &Path) -> OpenError {
-        match self {
-            OpenAbort::Known(error) => error,
-            OpenAbort::KeyspaceLost(name) => OpenError::KeyspaceLost {
-                dir: dir.to_path_buf(),
-                name,
-            },
-            OpenAbort::Lmdb(error) => OpenError::lmdb(dir, error),
-        }
-    }
-}
-
-impl From<heed::Error> for OpenAbort {
-    fn from(error: heed::Error) -> OpenAbort {
-        OpenAbort::Lmdb(error)
-    }
+/// The reason why a store cannot be salvaged.
+#[derive(Debug, thiserror::Error)]
+pub enum Unusable {
+    /// No page can be verified. The text completes the sentence "`data.sums` …".
+    #[error(
+        "`data.sums`, which has the checksums of the store, {0}. Copy it together with `data.mdb`, \
+         or {DAMAGE_ADVICE}. If there is no other copy of the data, run `troupe meta \
+         rebuild-checksums`, which trusts `data.mdb` as it is"
+    )]
+    Checksums(String),
+    /// Rows are lost without which the others cannot be used: the roots of the keyspaces, or rows
+    /// of the control plane.
+    #[error(
+        "{0}, so the store cannot be salvaged: {DAMAGE_ADVICE}. If there is no other copy of the data, \
+         `troupe meta rebuild-checksums` helps if only the checksum was wrong"
+    )]
+    Structure(Damage),
+    /// The journal is missing or damaged.
+    #[error("journal: {0}")]
+    Journal(#[source] JournalError),
 }
 
 impl OpenError {
+    pub(crate) fn unusable(dir: &Path, cause: Unusable) -> OpenError {
+        let dir = dir.to_path_buf();
+        OpenError::Unusable { dir, cause }
+    }
+
+    pub(crate) fn damaged(dir: &Path, damage: Damage) -> OpenError {
+        let dir = dir.to_path_buf();
+        OpenError::Damaged { dir, damage }
+    }
+
+    /// Classifies a failure to read or replay the journal in `dir`.
+    pub(crate) fn journal(dir: &Path, source: JournalError) -> OpenError {
+        let damage = match &source {
+            JournalError::Unreadable(error) => error.damage(),
+            JournalError::Unwritable(error) => error.damage(),
+            JournalError::Gap(_) | JournalError::Foreign | JournalError::Lost(_) => {
+                return OpenError::unusable(dir, Unusable::Journal(source));
+            }
+            JournalError::Io(_) => None,
+        };
+        match damage {
+            Some(damage) => OpenError::damaged(dir, damage),
+            None => OpenError::Journal {
+                path: dir.join(disk::NAME),
+                source,
+            },
+        }
+    }
+
     /// Classifies a failed operation on a file in `dir`.
     pub fn io(dir: &Path, source: io::Error) -> OpenError {
         let dir = dir.to_path_buf();
@@ -127,23 +172,6 @@ impl OpenError {
                 source,
             },
         }
-    }
-}
-
-/// Classifies a failed step of a transaction. LMDB aborts the transaction, so nothing of it is
-/// stored.
-impl From<heed::Error> for CommitError {
-    fn from(error: heed::Error) -> CommitError {
-        match error {
-            heed::Error::Mdb(MdbError::MapFull) => CommitError::MapFull,
-            other => FailureCause::from(other).into(),
-        }
-    }
-}
-
-impl From<heed::Error> for StoreError {
-    fn from(error: heed::Error) -> StoreError {
-        StoreError::Unreadable(FailureCause::from(error).into())
     }
 }
 

@@ -1,33 +1,62 @@
-//! The tree of a node's store: one LMDB environment.
+//! The tree of a node's store: one LMDB environment, with a checksum for each page.
 //!
 //! LMDB is a copy-on-write B+ tree in a memory map. A transaction writes and syncs its new pages,
-//! then writes and syncs one of two root pages, so a crash leaves either the old root or the new
+//! then writes and syncs one of two meta pages, so a crash leaves either the old tree or the new
 //! one. `NOSYNC` and `WRITEMAP` would give that up and are never used.
 //!
-//! Next to `data.mdb` and LMDB's `lock.mdb`, the folder holds `in-use` (locked by the process that
-//! has it open), `reserve` (space for deletions on a full disk) and, while it is closed,
-//! `closed-cleanly` (see `integrity/witness.rs`).
+//! LMDB does not detect damage, so it is used only to write. All reads go through this module's own
+//! cursor, which verifies each page first. A read therefore returns the stored rows or an error.
+//! `docs/design/storage-faults.md` explains the design.
+//!
+//! | modules | purpose |
+//! |---|---|
+//! | `page`, `checksum_file` | the formats of `data.mdb` and `data.sums` |
+//! | `page_map`, `cursor`, `snapshot` | verified reads |
+//! | `page_cache`, `read_ahead` | reads of pages that are not in memory |
+//! | `environment`, `guarded_txn`, `commit_check`, `packing` | verified commits |
+//! | `stored_files`, `tree` | opening the files, and the [`Tree`](crate::tree::Tree) |
+//! | `data_file`, `reserve` | disk space |
+//! | `copy`, `compact`, `destination`, `replacement` | on-disk snapshots and compaction |
+//! | `damage_record`, `remains`, `checksum_rebuild` | recording damage, and reading damaged files |
+//!
+//! Next to `data.mdb`, `data.sums` and LMDB's `lock.mdb`, the folder holds `in-use` (locked by the
+//! process that has it open), `reserve` (space for deletions on a full disk), the files of
+//! `damage_record` and, while it is closed, `closed-cleanly` (see `integrity/witness.rs`).
 
+pub(crate) mod checksum_file;
+mod checksum_rebuild;
+mod commit_check;
 mod compact;
 mod copy;
-mod data_file;
-mod databases;
+mod cursor;
+mod damage_record;
+pub(crate) mod data_file;
+pub(crate) mod databases;
 mod destination;
+mod environment;
 mod error;
-pub(crate) mod free_pages;
+mod guarded_txn;
 mod packing;
 mod page;
 mod page_cache;
+mod page_map;
+mod page_set;
 mod read_ahead;
+mod remains;
+pub(crate) mod replacement;
 pub(crate) mod reserve;
 mod snapshot;
+mod stored_files;
 mod tree;
 
+pub(crate) use checksum_rebuild::rebuild_checksums;
 pub use compact::CompactionStep;
 pub use copy::CopyError;
 pub(crate) use copy::copy_rows;
 pub use data_file::StoreStats;
 pub use databases::LmdbOptions;
-pub use error::OpenError;
+pub use error::{OpenError, Unusable};
+pub(crate) use remains::Remains;
 pub use snapshot::LmdbSnapshot;
-pub use tree::LmdbTree;
+pub(crate) use stored_files::check_stored_format;
+pub use tree::{LmdbTree, PageCheckStep};

@@ -18,52 +18,38 @@
 //! A key without order that happens to be its page's last one has the opposite problem: it would
 //! begin a page that stays nearly empty for long. So it is written before the row that precedes it.
 //!
-//! LMDB does not say which page a row is on, but in a read transaction its address does. That only
-//! chooses the order of the operations: a wrong guess costs space, and never changes what the
-//! transaction stores.
+//! The fill of a page is estimated from the previous commit. That only chooses the order of the
+//! operations: a wrong estimate costs space, and never changes what the transaction stores.
 
-use super::databases::{Databases, RowTable};
+use super::environment::WriteError;
+use super::guarded_txn::GuardedTxn;
 use super::page::{HEADER_BYTES, ROW_HEADER_BYTES};
+use super::page_map::Position;
 use crate::keys::items::hash_of;
 use crate::rows::{Keyspace, RowChange};
-use heed::{RoTxn, RwTxn};
-use std::ops::Bound;
 
-/// Applies `rows` to `txn`. `before` is the state in which `txn` began.
-pub(super) fn apply<'r>(
-    tables: &Databases,
-    txn: &mut RwTxn<'_>,
-    before: &RoTxn<'_>,
-    page_bytes: usize,
-    rows: impl Iterator<Item = RowChange<'r>>,
-) -> heed::Result<()> {
-    let pages = |keyspace| Pages {
-        table: tables.of(keyspace),
-        before,
-        page_bytes,
-    };
+/// The keys and values of rows that were removed for a moment.
+type TakenRows = Vec<(Vec<u8>, Vec<u8>)>;
 
-    let mut run: Option<Run<'_, 'r>> = None;
+/// Applies `rows` to `txn`.
+pub(super) fn apply(
+    txn: &mut GuardedTxn<'_, '_>,
+    rows: &[RowChange<'_>],
+) -> Result<(), WriteError> {
+    let mut run: Option<Run<'_, '_>> = None;
     for row in rows {
-        if let Some(ended) = run.take_if(|run| !run.is_continued_by(&row)) {
-            ended.put_back(tables, txn)?;
+        if let Some(ended) = run.take_if(|run| !run.is_continued_by(row)) {
+            ended.finish(txn)?;
         }
         if run.is_none() {
-            run = pages(row.keyspace).begin_run(&row)?;
+            run = Run::begin(txn, row)?;
         }
         match (&mut run, row.value) {
-            (Some(run), Some(value)) => run.put(&pages(row.keyspace), txn, row.key, value)?,
-            (None, _) | (_, None) => tables.apply(txn, &row)?,
+            (Some(run), Some(value)) => run.put(txn, row.key, value)?,
+            (None, _) | (_, None) => txn.apply(row)?,
         }
     }
-    run.map_or(Ok(()), |run| run.put_back(tables, txn))
-}
-
-/// The pages of a table as they were before the transaction.
-struct Pages<'t> {
-    table: &'t RowTable<'static>,
-    before: &'t RoTxn<'t>,
-    page_bytes: usize,
+    run.map_or(Ok(()), |run| run.finish(txn))
 }
 
 /// New rows with ascending keys, and no stored row between them.
@@ -71,7 +57,7 @@ struct Run<'t, 'r> {
     keyspace: Keyspace,
     last_key: &'r [u8],
     /// The stored row behind the run.
-    next_key: &'t [u8],
+    next: Position<'t>,
     /// Bytes of the run so far.
     bytes: usize,
     /// If the run extends a partition: the bytes of that partition on the page, which earlier runs
@@ -79,215 +65,150 @@ struct Run<'t, 'r> {
     earlier_bytes: usize,
     /// Whether it lies at the end of a page, and does not extend a partition.
     is_last_by_chance: bool,
-    state: RunState<'t>,
+    state: RunState,
 }
 
-enum RunState<'t> {
+enum RunState {
     /// It may be one of many rows in random order, for which a split in the middle is best.
     Short,
-    /// It still fits on the page, which ends with `last_key`.
-    Fits {
-        free_bytes: usize,
-        last_key: &'t [u8],
-    },
+    /// It still fits on the page.
+    Fits { free_bytes: usize },
     /// It is at the end of its page, because these rows were taken out.
-    Last(Vec<(Vec<u8>, Vec<u8>)>),
+    Last(TakenRows),
 }
 
-impl<'t> Pages<'t> {
-    /// `None` unless `row` is a new item or name that some stored row follows.
-    fn begin_run<'r>(&self, row: &RowChange<'r>) -> heed::Result<Option<Run<'t, 'r>>> {
+impl<'t, 'r> Run<'t, 'r> {
+    /// Returns `None` unless `row` is a new item or name that some stored row follows.
+    fn begin(txn: &GuardedTxn<'t, '_>, row: &RowChange<'r>) -> Result<Option<Self>, WriteError> {
         if !matches!(row.keyspace, Keyspace::Items | Keyspace::Names) || row.value.is_none() {
             return Ok(None);
         }
-        let next = self
-            .table
-            .get_greater_than_or_equal_to(self.before, row.key)?;
-        let Some((next_key, _)) = next.filter(|(key, _)| *key != row.key) else {
+        let next = txn.stored_from(row.keyspace, row.key)?;
+        let Some(next) = next.filter(|next| next.key() != row.key) else {
             return Ok(None);
         };
 
         let partition = hash_of(row.key);
-        let previous_key = self
-            .table
-            .get_lower_than(self.before, next_key)?
-            .map(|(key, _)| key);
-        let is_appended =
-            previous_key.and_then(hash_of) == partition && hash_of(next_key) != partition;
-        let earlier_bytes = if is_appended {
-            self.bytes_before(next_key, |key| hash_of(key) == partition)?
-        } else {
-            0
-        };
-        let is_last_by_chance =
-            !is_appended && previous_key.is_some_and(|key| !self.share_a_page(key, next_key));
+        let previous = txn.stored_before(next)?;
+        let is_appended = previous.and_then(|previous| hash_of(previous.key())) == partition
+            && hash_of(next.key()) != partition;
+        let earlier_rows = (0..next.node)
+            .rev()
+            .take_while(|node| is_appended && hash_of(next.leaf.key(*node)) == partition);
 
         Ok(Some(Run {
             keyspace: row.keyspace,
             last_key: row.key,
-            next_key,
+            next,
             bytes: 0,
-            earlier_bytes,
-            is_last_by_chance,
+            earlier_bytes: earlier_rows.map(|node| next.leaf.row_bytes(node)).sum(),
+            is_last_by_chance: !is_appended && previous.is_some() && next.node == 0,
             state: RunState::Short,
         }))
     }
 
-    /// How a run stands that is inserted before the stored row `next_key`.
-    fn place_before(&self, next_key: &'t [u8]) -> heed::Result<RunState<'t>> {
-        let mut used_bytes = self.bytes_before(next_key, |_| true)?;
-        if used_bytes == 0 {
-            // The run goes to the end of the previous page.
-            return Ok(RunState::Last(Vec::new()));
-        }
-        let mut last_key = next_key;
-        for row in self
-            .table
-            .range(self.before, &(Bound::Included(next_key), Bound::Unbounded))?
-        {
-            let (key, value) = row?;
-            if !self.share_a_page(key, next_key) {
-                break;
-            }
-            last_key = key;
-            used_bytes += self.row_bytes(key, value);
-        }
-        Ok(RunState::Fits {
-            free_bytes: self.page_bytes.saturating_sub(HEADER_BYTES + used_bytes),
-            last_key,
-        })
-    }
-
-    /// The bytes of the rows before `stored_key` on its page, back to the first that does not
-    /// count.
-    fn bytes_before(
-        &self,
-        stored_key: &'t [u8],
-        counts: impl Fn(&[u8]) -> bool,
-    ) -> heed::Result<usize> {
-        let mut bytes = 0;
-        for row in self.table.rev_range(
-            self.before,
-            &(Bound::Unbounded, Bound::Excluded(stored_key)),
-        )? {
-            let (key, value) = row?;
-            if !self.share_a_page(key, stored_key) || !counts(key) {
-                break;
-            }
-            bytes += self.row_bytes(key, value);
-        }
-        Ok(bytes)
-    }
-
-    fn share_a_page(&self, stored_key: &[u8], other: &[u8]) -> bool {
-        stored_key.as_ptr().addr() / self.page_bytes == other.as_ptr().addr() / self.page_bytes
-    }
-
-    fn row_bytes(&self, key: &[u8], value: &[u8]) -> usize {
-        let in_page = if self.is_large(key, value) {
-            size_of::<usize>()
-        } else {
-            value.len()
-        };
-        (ROW_HEADER_BYTES + key.len() + in_page).next_multiple_of(2)
-    }
-
-    /// Whether the value has pages of its own, and the row only their number.
-    fn is_large(&self, key: &[u8], value: &[u8]) -> bool {
-        ROW_HEADER_BYTES + key.len() + value.len() > (self.page_bytes - HEADER_BYTES) / 2
-    }
-}
-
-impl<'t, 'r> Run<'t, 'r> {
     fn is_continued_by(&self, row: &RowChange<'_>) -> bool {
         row.keyspace == self.keyspace
             && row.value.is_some()
             && self.last_key < row.key
-            && row.key < self.next_key
+            && row.key < self.next.key()
     }
 
     fn put(
         &mut self,
-        pages: &Pages<'t>,
-        txn: &mut RwTxn<'_>,
+        txn: &mut GuardedTxn<'_, '_>,
         key: &'r [u8],
         value: &[u8],
-    ) -> heed::Result<()> {
+    ) -> Result<(), WriteError> {
+        let page_bytes = txn.page_bytes();
+        let Position { leaf, node: next } = self.next;
         self.last_key = key;
-        self.bytes += pages.row_bytes(key, value);
+        self.bytes += row_bytes(key, value, page_bytes);
 
         // A run counts as ascending once it fills half a page.
-        if matches!(self.state, RunState::Short)
-            && self.earlier_bytes + self.bytes > pages.page_bytes / 2
+        if matches!(self.state, RunState::Short) && self.earlier_bytes + self.bytes > page_bytes / 2
         {
-            self.state = pages.place_before(self.next_key)?;
+            self.state = match next {
+                // The run goes to the end of the previous page.
+                0 => RunState::Last(Vec::new()),
+                _ => RunState::Fits {
+                    free_bytes: page_bytes.saturating_sub(HEADER_BYTES + leaf.used_bytes()),
+                },
+            };
         }
 
         // The page is about to split: make the run its end.
-        if let RunState::Fits {
-            free_bytes,
-            last_key,
-        } = self.state
+        if let RunState::Fits { free_bytes } = self.state
             && self.bytes > free_bytes
         {
-            self.state = RunState::Last(take_out(pages, txn, self.next_key, last_key)?);
+            let later_keys = (next..leaf.nodes()).map(|node| leaf.key(node));
+            self.state = RunState::Last(take_out(txn, self.keyspace, later_keys)?);
         }
 
         // A key without order must not be the last of its page while it is written.
         let mut taken = Vec::new();
         if matches!(self.state, RunState::Short)
             && self.is_last_by_chance
-            && let Some(previous) = pages
-                .table
-                .get_lower_than(txn, key)?
-                .map(|(key, _)| key.to_vec())
+            && let Some(previous) = txn.key_before(self.keyspace, key)?
         {
-            taken = take_out(pages, txn, &previous, &previous)?;
+            taken = take_out(txn, self.keyspace, [&previous[..]])?;
         }
-        pages.table.put(txn, key, value)?;
-        taken
-            .iter()
-            .try_for_each(|(key, value)| pages.table.put(txn, key, value))
+        txn.put(self.keyspace, key, value)?;
+        put_back(txn, self.keyspace, &taken)
     }
 
-    fn put_back(self, tables: &Databases, txn: &mut RwTxn<'_>) -> heed::Result<()> {
-        let RunState::Last(taken) = self.state else {
-            return Ok(());
-        };
-        taken
-            .iter()
-            .try_for_each(|(key, value)| tables.of(self.keyspace).put(txn, key, value))
+    fn finish(self, txn: &mut GuardedTxn<'_, '_>) -> Result<(), WriteError> {
+        match self.state {
+            RunState::Last(taken) => put_back(txn, self.keyspace, &taken),
+            RunState::Short | RunState::Fits { .. } => Ok(()),
+        }
     }
 }
 
-/// Removes and returns the rows from `first` to `last`; none if one is large, which would be
-/// written again.
-fn take_out(
-    pages: &Pages<'_>,
-    txn: &mut RwTxn<'_>,
-    first: &[u8],
-    last: &[u8],
-) -> heed::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+/// Removes and returns the rows of `keys`. Removes none if one of them is large, because its
+/// overflow pages would be written again.
+fn take_out<'k>(
+    txn: &mut GuardedTxn<'_, '_>,
+    keyspace: Keyspace,
+    keys: impl IntoIterator<Item = &'k [u8]>,
+) -> Result<TakenRows, WriteError> {
     let mut rows = Vec::new();
-    for row in pages
-        .table
-        .range(txn, &(Bound::Included(first), Bound::Included(last)))?
-    {
-        let (key, value) = row?;
-        if pages.is_large(key, value) {
-            return Ok(Vec::new());
+    for key in keys {
+        match txn.get(keyspace, key)? {
+            Some(value) if is_large(key, value, txn.page_bytes()) => return Ok(Vec::new()),
+            Some(value) => rows.push((key.to_vec(), value.to_vec())),
+            None => {}
         }
-        rows.push((key.to_vec(), value.to_vec()));
     }
 
-    let mut taken = Vec::new();
-    for (key, value) in rows {
-        // A row whose key the disk damaged is not found, and stays where it is.
-        if pages.table.delete(txn, &key)? {
-            taken.push((key, value));
-        }
+    for (key, _) in &rows {
+        txn.delete(keyspace, key)?;
     }
-    Ok(taken)
+    Ok(rows)
+}
+
+fn put_back(
+    txn: &mut GuardedTxn<'_, '_>,
+    keyspace: Keyspace,
+    rows: &TakenRows,
+) -> Result<(), WriteError> {
+    rows.iter()
+        .try_for_each(|(key, value)| txn.put(keyspace, key, value))
+}
+
+/// The bytes that a row will take in its leaf.
+fn row_bytes(key: &[u8], value: &[u8], page_bytes: usize) -> usize {
+    let value_bytes = if is_large(key, value, page_bytes) {
+        size_of::<u64>()
+    } else {
+        value.len()
+    };
+    (ROW_HEADER_BYTES + key.len() + value_bytes).next_multiple_of(2)
+}
+
+/// Whether the value gets overflow pages, and the leaf only their number.
+fn is_large(key: &[u8], value: &[u8], page_bytes: usize) -> bool {
+    ROW_HEADER_BYTES + key.len() + value.len() > (page_bytes - HEADER_BYTES) / 2
 }
 
 #[cfg(test)]
@@ -354,7 +275,7 @@ mod tests {
                         .collect::<Vec<_>>(),
                 );
             }
-            let stats = tree.stats().unwrap();
+            let stats = tree.stats();
             let bytes_per_row = stats.used_bytes / stats.items;
             // Full pages take 341 bytes for each row, and half-full ones twice as many.
             assert!(
@@ -385,7 +306,7 @@ mod tests {
                     .collect::<Vec<_>>(),
             );
         }
-        let stats = tree.stats().unwrap();
+        let stats = tree.stats();
         let bytes_per_row = stats.used_bytes / stats.items;
         // Left to itself, LMDB takes about 507.
         assert!(bytes_per_row < 498, "{bytes_per_row} bytes a row");

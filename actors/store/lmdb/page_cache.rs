@@ -2,26 +2,23 @@
 //!
 //! The map is read without the kernel's read-ahead, so a fault fetches one page. A fault cannot be
 //! predicted or interrupted, but a read of the file can be told not to wait (`RWF_NOWAIT`). It then
-//! fails if the page is absent, and starts to fetch it. Such reads follow the tree from its root to
-//! the pages that a lookup would touch.
+//! fails if the page is absent, and starts to fetch it. A probe makes such a read before it touches
+//! each page that a lookup needs.
 //!
 //! That costs a system call for each level, so a store that finds its pages in memory checks only a
 //! sample of its reads.
 
-use super::databases::name_of;
-use super::page::{Page, Root};
+use super::data_file;
+use super::page::{KeyBounds, Link, Page};
+use super::page_map::Pages;
 use crate::platform;
-use crate::rows::Keyspace;
-use arc_swap::ArcSwap;
 use rustix::io::Errno;
 use std::cell::Cell;
 use std::fs::File;
 use std::io;
 use std::num::NonZeroU64;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use troupe_base::limits::{
     CHECKED_READS_AFTER_MISS, CHECKED_READS_ONE_IN, GUESSES_AFTER_MISS, READ_AHEAD_CALL_BYTES,
@@ -37,8 +34,6 @@ thread_local! {
 pub(super) struct PageCache {
     file: File,
     page_bytes: usize,
-    /// By keyspace, as of the last transaction.
-    roots: ArcSwap<[Root; Keyspace::ALL.len()]>,
     /// How many more reads are all checked.
     checks_left: AtomicU32,
     /// How many more leaves count as absent without a check, unless they are recent.
@@ -58,17 +53,10 @@ pub(super) enum OnMiss {
     Fail,
 }
 
-/// The leaf that holds a key, and every key from `low` up to `high`.
-pub(super) struct Leaf {
-    pub(super) page: u64,
-    pub(super) low: Vec<u8>,
-    pub(super) high: Option<Vec<u8>>,
-}
-
 impl PageCache {
     /// For `dir/data.mdb`. The process may use `memory_bytes`.
     pub(super) fn open(dir: &Path, page_bytes: usize, memory_bytes: u64) -> io::Result<PageCache> {
-        let file = File::open(dir.join("data.mdb"))?;
+        let file = File::open(dir.join(data_file::NAME))?;
         platform::disable_read_ahead(&file);
 
         // Not every file system can tell whether a read would wait for the disk.
@@ -78,7 +66,6 @@ impl PageCache {
         let cache = PageCache {
             file,
             page_bytes,
-            roots: ArcSwap::from_pointee([Root::default(); Keyspace::ALL.len()]),
             checks_left: AtomicU32::new(0),
             guesses_left: AtomicU32::new(0),
             recent_leaves: (0..RECENT_LEAVES).map(|_| AtomicU32::new(0)).collect(),
@@ -92,34 +79,15 @@ impl PageCache {
         Ok(cache)
     }
 
-    /// Finds the roots. Call it after each transaction.
+    /// Notices that the file has outgrown the memory, where the file system cannot tell. Call it
+    /// after each transaction.
     pub(super) fn committed(&self) {
-        let meta = |page| Root::of_meta(&self.read_bytes(page, OnMiss::Wait)?);
-        let newest = (0..2)
-            .filter_map(meta)
-            .max_by_key(|(transaction, _)| *transaction);
-        // The few names fit on one page.
-        let Some(names) = newest.and_then(|(_, main)| self.read(main, OnMiss::Wait)) else {
-            return;
-        };
-        let root = |keyspace| {
-            let node =
-                (0..names.nodes()).find(|node| names.key(*node) == name_of(keyspace).as_bytes())?;
-            Root::decode(names.value(node)?)
-        };
-        self.roots.store(Arc::new(
-            Keyspace::ALL.map(|keyspace| root(keyspace).unwrap_or_default()),
-        ));
         if self
             .present_bytes_max
             .is_some_and(|most| self.file.metadata().is_ok_and(|it| it.len() > most))
         {
             self.missed();
         }
-    }
-
-    pub(super) fn root(&self, keyspace: Keyspace) -> Root {
-        self.roots.load()[keyspace.index()]
     }
 
     pub(super) fn page_bytes(&self) -> usize {
@@ -182,43 +150,40 @@ impl PageCache {
         }
     }
 
-    /// `None` if the page is absent or unreadable, or a later transaction has reused it.
-    pub(super) fn read(&self, at: Root, on_miss: OnMiss) -> Option<Page> {
-        Page::decode(self.read_bytes(at.page, on_miss)?, at)
+    /// Reads a page for a prefetch. Returns `None` if the page is absent or damaged. The real read
+    /// reports the damage.
+    pub(super) fn read<'m>(
+        &self,
+        pages: Pages<'m>,
+        link: Link,
+        on_miss: OnMiss,
+    ) -> Option<Page<'m>> {
+        let may_touch = on_miss == OnMiss::Wait || self.holds(link.page..link.page + 1);
+        may_touch.then(|| pages.page(link).ok()).flatten()
     }
 
-    /// The leaf of `key` in a tree that is not empty; `None` if a branch on the way is not in
-    /// memory.
-    pub(super) fn leaf_of(&self, mut at: Root, key: &[u8]) -> Option<Leaf> {
-        let mut low = Vec::new();
-        let mut high = None;
-        while at.depth > 1 {
-            let branch = self.read(at, OnMiss::Fail)?;
+    /// Returns the leaf of `key` under `link`, with the bounds of its keys, and does not touch that
+    /// leaf. Returns `None` if a branch on the way is not in memory.
+    pub(super) fn leaf_of<'m>(
+        &self,
+        pages: Pages<'m>,
+        mut link: Link,
+        key: &[u8],
+    ) -> Option<(Link, KeyBounds<'m>)> {
+        let mut bounds = KeyBounds::default();
+        while link.height > 1 {
+            let branch = self.read(pages, link, OnMiss::Fail)?;
             let node = branch.node_of(key);
-            if node > 0 {
-                branch.key(node).clone_into(&mut low);
-            }
-            if node + 1 < branch.nodes() {
-                branch
-                    .key(node + 1)
-                    .clone_into(high.get_or_insert_default());
-            }
-            at = branch.child(at, node);
+            bounds = branch.child_bounds(node, bounds);
+            link = branch.child(node);
         }
-        Some(Leaf {
-            page: at.page,
-            low,
-            high,
-        })
+        Some((link, bounds))
     }
 
     /// Has the kernel fetch the leaves of ascending keys all at once. Waits for the branches above
     /// them.
-    pub(super) fn fetch_leaves(&self, at: Root, keys: &[&[u8]]) {
-        let Some(branch) = (at.depth > 1)
-            .then(|| self.read(at, OnMiss::Wait))
-            .flatten()
-        else {
+    pub(super) fn fetch_leaves(&self, pages: Pages<'_>, link: Link, keys: &[&[u8]]) {
+        let Some(branch) = (link.height > 1).then(|| pages.page(link).ok()).flatten() else {
             return;
         };
         let nodes: Vec<(usize, &[u8])> =
@@ -226,25 +191,13 @@ impl PageCache {
         let groups = || {
             nodes
                 .chunk_by(|a, b| a.0 == b.0)
-                .map(|group| (branch.child(at, group[0].0), group))
+                .map(|group| (branch.child(group[0].0), group))
         };
         groups().for_each(|(child, _)| self.fetch(child.page..child.page + 1));
-        for (child, group) in groups().filter(|(child, _)| child.depth > 1) {
-            self.fetch_leaves(
-                child,
-                &group.iter().map(|(_, key)| *key).collect::<Vec<_>>(),
-            );
+        for (child, group) in groups().filter(|(child, _)| child.height > 1) {
+            let keys: Vec<&[u8]> = group.iter().map(|(_, key)| *key).collect();
+            self.fetch_leaves(pages, child, &keys);
         }
-    }
-
-    fn read_bytes(&self, page: u64, on_miss: OnMiss) -> Option<Vec<u8>> {
-        let mut bytes = vec![0; self.page_bytes];
-        let at = self.offset(page);
-        let is_read = match on_miss {
-            OnMiss::Wait => self.file.read_exact_at(&mut bytes, at).is_ok(),
-            OnMiss::Fail => self.read_if_present(&mut bytes, at),
-        };
-        is_read.then_some(bytes)
     }
 
     fn read_if_present(&self, bytes: &mut [u8], at: u64) -> bool {

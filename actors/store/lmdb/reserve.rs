@@ -93,6 +93,28 @@ impl DiskReserve {
         }
     }
 
+    /// Runs `write`. If the disk is full, frees the reserve and runs `write` once more.
+    pub(super) fn release_if_needed<T>(
+        &self,
+        mut write: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        match write() {
+            Err(error) if DiskReserve::is_lack_of_space(&error) => {
+                self.release();
+                write()
+            }
+            result => result,
+        }
+    }
+
+    /// Whether an operation failed because the disk is full or a quota is exhausted.
+    pub(super) fn is_lack_of_space(error: &io::Error) -> bool {
+        matches!(
+            error.kind(),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+        )
+    }
+
     /// Whether a transaction failed because the disk is full.
     pub(super) fn is_disk_full(&self, error: &heed::Error) -> bool {
         let heed::Error::Io(cause) = error else {
@@ -102,11 +124,9 @@ impl DiskReserve {
             self.disk()
                 .is_some_and(|disk| available(&disk) < FULL_BYTES_MAX)
         };
-        match cause.kind() {
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => true,
-            // LMDB reports a write that was cut short as EIO.
-            _ => cause.raw_os_error() == Some(Errno::IO.raw_os_error()) && is_full(),
-        }
+        // LMDB reports a write that was cut short as EIO.
+        DiskReserve::is_lack_of_space(cause)
+            || (cause.raw_os_error() == Some(Errno::IO.raw_os_error()) && is_full())
     }
 
     fn disk(&self) -> Option<StatVfs> {

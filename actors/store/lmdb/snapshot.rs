@@ -1,19 +1,23 @@
-//! A read transaction. Rows are borrowed from the memory map.
+//! A view of one sealed commit. Rows are verified, and borrowed from the memory map.
 
-use super::databases::Databases;
-use super::page_cache::{Leaf, OnMiss, PageCache};
+use super::cursor::Cursor;
+use super::damage_record::DamageRecord;
+use super::environment::SealedCommit;
+use super::page::{Link, TreeId};
+use super::page_cache::{OnMiss, PageCache};
+use super::page_map::{Pages, RecentPages};
 use super::read_ahead::{Absent, ReadAhead};
-use crate::rows::{Keyspace, RawRow, RowBounds, RowIter, RowView};
-use crate::{FailureCause, StoreError};
-use heed::{RoTxn, WithoutTls};
-use std::sync::Mutex;
+use crate::rows::{Keyspace, RowBounds, RowIter, RowView};
+use crate::{Damage, FailureCause, StoreError};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use troupe_base::lock;
 
 /// A view of an LMDB environment.
 pub struct LmdbSnapshot<'s> {
-    txn: RoTxn<'s, WithoutTls>,
-    tables: &'s Databases,
+    commit: Arc<SealedCommit>,
+    recent: RecentPages,
+    damage: &'s DamageRecord,
     cache: &'s PageCache,
     /// Set if reads must not wait for the disk.
     probe: Option<Box<Probe<'s>>>,
@@ -21,20 +25,28 @@ pub struct LmdbSnapshot<'s> {
 
 struct Probe<'s> {
     has_missed: &'s AtomicBool,
-    /// The leaf of the last lookup, and whether it is in memory. Adjacent keys of a batch need no
-    /// check of their own.
-    last_leaf: Mutex<Option<(Keyspace, Leaf, bool)>>,
+    /// Adjacent keys of a batch need no check of their own.
+    last_leaf: Mutex<Option<ProbedLeaf>>,
+}
+
+/// The leaf of a probe's last lookup. It holds the keys from `low` up to `high`.
+struct ProbedLeaf {
+    tree: TreeId,
+    low: Vec<u8>,
+    high: Option<Vec<u8>>,
+    is_present: bool,
 }
 
 impl<'s> LmdbSnapshot<'s> {
     pub(super) fn new(
-        txn: RoTxn<'s, WithoutTls>,
-        tables: &'s Databases,
+        commit: Arc<SealedCommit>,
+        damage: &'s DamageRecord,
         cache: &'s PageCache,
     ) -> LmdbSnapshot<'s> {
         LmdbSnapshot {
-            txn,
-            tables,
+            commit,
+            recent: RecentPages::default(),
+            damage,
             cache,
             probe: None,
         }
@@ -51,12 +63,9 @@ impl<'s> LmdbSnapshot<'s> {
         }
     }
 
-    /// How many rows a keyspace has.
-    ///
-    /// # Errors
-    /// [`StoreError::Unreadable`].
-    pub fn rows(&self, keyspace: Keyspace) -> Result<u64, StoreError> {
-        Ok(self.tables.of(keyspace).len(&self.txn)?)
+    /// Returns the number of rows in a keyspace.
+    pub fn rows(&self, keyspace: Keyspace) -> u64 {
+        self.commit.tree(TreeId::Rows(keyspace)).rows
     }
 
     fn on_miss(&self) -> OnMiss {
@@ -68,30 +77,30 @@ impl<'s> LmdbSnapshot<'s> {
     }
 
     fn missed(&self, _: Absent) -> StoreError {
-        self.probe
-            .iter()
-            .for_each(|probe| probe.has_missed.store(true, Ordering::Relaxed));
+        if let Some(probe) = &self.probe {
+            probe.has_missed.store(true, Ordering::Relaxed);
+        }
         StoreError::Unreadable(FailureCause::NotInMemory.into())
+    }
+
+    fn damaged(&self, damage: Damage) -> StoreError {
+        self.damage.record(&damage);
+        damage.into()
     }
 }
 
 impl Probe<'_> {
-    /// Whether the pages from the root to the leaf of `key` are in memory.
-    fn holds_path(&self, cache: &PageCache, keyspace: Keyspace, key: &[u8]) -> bool {
+    /// Whether the pages from `root` to the leaf of `key` are in memory.
+    fn holds_path(&self, cache: &PageCache, pages: Pages<'_>, root: Link, key: &[u8]) -> bool {
         let mut last = lock(&self.last_leaf);
-        if let Some((of, leaf, is_present)) = &*last
-            && *of == keyspace
+        if let Some(leaf) = &*last
+            && leaf.tree == root.tree
             && &leaf.low[..] <= key
             && leaf.high.as_deref().is_none_or(|high| key < high)
         {
-            return *is_present;
+            return leaf.is_present;
         }
-
-        let root = cache.root(keyspace);
-        if root.depth == 0 {
-            return true;
-        }
-        let Some(leaf) = cache.leaf_of(root, key) else {
+        let Some((leaf, bounds)) = cache.leaf_of(pages, root, key) else {
             return false;
         };
 
@@ -102,60 +111,70 @@ impl Probe<'_> {
         } else {
             cache.holds(leaf.page..leaf.page + 1)
         };
-        *last = Some((keyspace, leaf, is_present));
+        *last = Some(ProbedLeaf {
+            tree: root.tree,
+            low: bounds.low.to_vec(),
+            high: bounds.high.map(<[u8]>::to_vec),
+            is_present,
+        });
         is_present
     }
 }
 
 impl RowView for LmdbSnapshot<'_> {
     fn row(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<&[u8]>, StoreError> {
-        if self
-            .probe
-            .as_ref()
-            .is_some_and(|probe| !probe.holds_path(self.cache, keyspace, key))
+        let pages = self.commit.map.pages_with(&self.recent);
+        let root = self.commit.root(keyspace);
+        if let Some((probe, root)) = self.probe.as_ref().zip(root)
+            && !probe.holds_path(self.cache, pages, root, key)
         {
             return Err(self.missed(Absent));
         }
-        let Some(value) = self.tables.of(keyspace).get(&self.txn, key)? else {
+
+        let damaged = |damage| self.damaged(damage);
+        let Some(stored) = pages.find(root, key).map_err(damaged)? else {
             return Ok(None);
         };
-        ReadAhead::value(self.cache, keyspace, (key, value), self.on_miss())
-            .map_err(|it| self.missed(it))?;
-        Ok(Some(value))
+        ReadAhead::value(self.cache, &stored, self.on_miss())
+            .map_err(|absent| self.missed(absent))?;
+        pages.value(&stored).map(Some).map_err(damaged)
     }
 
-    fn range<'v>(
-        &'v self,
+    fn range(
+        &self,
         keyspace: Keyspace,
         bounds: RowBounds,
         descending: bool,
-    ) -> Result<RowIter<'v>, StoreError> {
-        let ahead = ReadAhead::begin(self.cache, keyspace, &bounds, descending, self.on_miss());
+    ) -> Result<RowIter<'_>, StoreError> {
+        // A snapshot that is copied lives for hours, so a scan trusts no earlier verification.
+        let pages = self.commit.map.pages();
+        let root = self.commit.root(keyspace);
+        let ahead = ReadAhead::begin(self.cache, pages, root, &bounds, descending, self.on_miss());
         let mut ahead = ahead.map_err(|absent| self.missed(absent))?;
-        let mut has_missed = false;
-        let next = move |row: heed::Result<RawRow<'v>>| {
-            // The rows behind a missing page are not checked.
-            (!has_missed).then(|| {
-                let row = row?;
-                ahead
-                    .reached(row)
-                    .inspect_err(|_| has_missed = true)
-                    .map_err(|absent| self.missed(absent))?;
-                Ok(row)
-            })
+
+        let damaged = |damage| self.damaged(damage);
+        let mut cursor = Cursor::new(pages, root, bounds, descending);
+        let mut next_row = move || {
+            let Some(row) = cursor.next().transpose().map_err(damaged)? else {
+                return Ok(None);
+            };
+            let stored = row.value().map_err(damaged)?;
+            ahead
+                .reached(row.key(), &stored)
+                .map_err(|absent| self.missed(absent))?;
+            Ok(Some((row.key(), pages.value(&stored).map_err(damaged)?)))
         };
 
-        let table = self.tables.of(keyspace);
-        let bounds = (
-            bounds.0.as_ref().map(Vec::as_slice),
-            bounds.1.as_ref().map(Vec::as_slice),
-        );
-        Ok(if descending {
-            Box::new(table.rev_range(&self.txn, &bounds)?.map_while(next))
-        } else {
-            Box::new(table.range(&self.txn, &bounds)?.map_while(next))
-        })
+        // The scan ends with its first error, so that no caller can skip a row.
+        let mut has_failed = false;
+        Ok(Box::new(std::iter::from_fn(move || {
+            let row = (!has_failed).then(&mut next_row)?.transpose()?;
+            has_failed = row.is_err();
+            Some(row)
+        })))
     }
 
-    fn report_damage(&self, _error: &StoreError) {}
+    fn report_damage(&self, error: &StoreError) {
+        self.damage.record(&Damage::new(error.to_string()));
+    }
 }

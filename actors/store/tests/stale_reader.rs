@@ -11,8 +11,7 @@ use std::process::{Command, Stdio};
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_causality::{Dot, Item, Value};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
-use troupe_store::lmdb::{LmdbOptions, LmdbTree};
-use troupe_store::tree::Tree;
+use troupe_store::lmdb::LmdbOptions;
 use troupe_store::{CommitError, Epoch, SerialNumber, Store, Write};
 
 const DIR: &str = "TO_BE_READ";
@@ -20,12 +19,15 @@ const READING: &str = "reading";
 const MAP_BYTES: usize = 4 << 20;
 static VALUE: [u8; 50_000] = [1; 50_000];
 
-/// Holds a snapshot until this process is killed. Other programs ignore `in-use`, so this one
-/// removes it.
+/// Holds a read transaction until this process is killed.
+#[expect(
+    unsafe_code,
+    reason = "it opens the store's file as another program would"
+)]
 fn read_until_killed(dir: &Path) {
-    std::fs::remove_file(dir.join("in-use")).unwrap();
-    let tree = LmdbTree::open(dir, &options()).unwrap();
-    let _snapshot = tree.view().unwrap();
+    // SAFETY: The transaction reads no page.
+    let env = unsafe { heed::EnvOpenOptions::new().map_size(MAP_BYTES).open(dir) }.unwrap();
+    let _txn = env.read_txn().unwrap();
     println!("{READING}");
     std::io::stdin().read_exact(&mut [0]).unwrap();
 }

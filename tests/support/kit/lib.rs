@@ -13,7 +13,7 @@
 //! the real one.
 //!
 //! [`model`] makes writes and knows what a store must hold after them. [`effort`] decides how much
-//! an open-ended test tries.
+//! an open-ended test tries. [`pages`] damages the file of a real store.
 
 pub mod disk;
 pub mod effort;
@@ -22,5 +22,6 @@ pub mod layouts;
 pub mod model;
 pub mod network;
 pub mod no_peers;
+pub mod pages;
 pub mod random;
 pub mod store;

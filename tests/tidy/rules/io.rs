@@ -20,7 +20,15 @@ const ADDITIONS: &[(&str, &str)] = &[
     ),
     (
         "actors/store/integrity/lost_files.rs",
-        "reads a data file before LMDB maps it",
+        "looks for the files of the store",
+    ),
+    (
+        "actors/store/salvage/folders.rs",
+        "the folders of a salvage",
+    ),
+    (
+        "actors/integrity/page_check.rs",
+        "paces the check of all pages",
     ),
     (
         "actors/store/integrity/witness.rs",

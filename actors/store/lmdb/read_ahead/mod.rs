@@ -4,9 +4,10 @@
 //! Their numbers are in the branches. A scan takes a *window* of them at a time, and the next,
 //! larger one when it enters the last leaf.
 
-use super::page::{Page, Root, may_have_own_pages};
+use super::page::{Link, Page, StoredValue};
 use super::page_cache::{OnMiss, PageCache};
-use crate::rows::{Keyspace, RawRow, RowBounds};
+use super::page_map::Pages;
+use crate::rows::RowBounds;
 use std::ops::{Bound, ControlFlow, Range};
 use troupe_base::limits::{READ_AHEAD_AFTER_BYTES, READ_AHEAD_PAGES};
 
@@ -18,7 +19,8 @@ pub(super) struct Absent;
 /// checks that the window is in memory.
 pub(super) struct ReadAhead<'c> {
     cache: &'c PageCache,
-    keyspace: Keyspace,
+    pages: Pages<'c>,
+    root: Option<Link>,
     on_miss: OnMiss,
     is_descending: bool,
     /// Where the scan ends. Whether that key belongs to it makes no difference to the pages.
@@ -44,8 +46,6 @@ struct Window<'w> {
     with_values: bool,
     pages_left: u64,
     is_first_leaf: bool,
-    /// Whether the cursor would step to the next leaf to find that the range has ended.
-    may_overrun: bool,
     /// Adjacent pages that are yet to be fetched.
     run: Range<u64>,
     is_present: bool,
@@ -55,7 +55,8 @@ impl<'c> ReadAhead<'c> {
     /// Takes the first window, unless the store is probably in memory.
     pub(super) fn begin(
         cache: &'c PageCache,
-        keyspace: Keyspace,
+        pages: Pages<'c>,
+        root: Option<Link>,
         bounds: &RowBounds,
         is_descending: bool,
         on_miss: OnMiss,
@@ -65,48 +66,55 @@ impl<'c> ReadAhead<'c> {
         } else {
             (&bounds.0, &bounds.1)
         };
-        let from = key_of(from);
-        let end = key_of(end);
-
-        if let Some(high) = from.filter(|_| is_descending && on_miss == OnMiss::Fail) {
-            // The cursor begins at the first row behind the range.
-            ReadAhead::upto(cache, keyspace, Some(high), on_miss).advance(Some(high))?;
-        }
 
         let mut scan = ReadAhead {
+            cache,
+            pages,
+            root,
+            on_miss,
             is_descending,
-            ..ReadAhead::upto(cache, keyspace, end, on_miss)
+            end: key_of(end).map(<[u8]>::to_vec),
+            window_pages: *READ_AHEAD_PAGES.start(),
+            has_large_values: false,
+            next: NextWindow::AfterBytes(READ_AHEAD_AFTER_BYTES),
         };
         if on_miss == OnMiss::Fail || cache.is_check_due() {
-            scan.advance(from)?;
+            scan.advance(key_of(from))?;
         }
         Ok(scan)
     }
 
-    /// Fetches or checks the pages of one value, if it has its own.
+    /// Fetches or checks the overflow pages of one value, if it has any.
     pub(super) fn value(
         cache: &PageCache,
-        keyspace: Keyspace,
-        (key, value): RawRow<'_>,
+        value: &StoredValue<'_>,
         on_miss: OnMiss,
     ) -> Result<(), Absent> {
-        let is_due =
-            || on_miss == OnMiss::Fail || value.len() >= READ_AHEAD_AFTER_BYTES || cache.is_cold();
-        if may_have_own_pages(key, value, cache.page_bytes()) && is_due() {
-            let scan = ReadAhead::upto(cache, keyspace, Some(key), on_miss);
-            scan.window(Some(key), true)?;
+        let StoredValue::Overflow { first, bytes } = *value else {
+            return Ok(());
+        };
+        let pages = first.overflow_pages(bytes, cache.page_bytes());
+        match on_miss {
+            OnMiss::Fail if !cache.holds(pages.clone()) => return Err(Absent),
+            OnMiss::Wait if bytes >= READ_AHEAD_AFTER_BYTES || cache.is_cold() => {
+                cache.fetch(pages)
+            }
+            OnMiss::Fail | OnMiss::Wait => {}
         }
         Ok(())
     }
 
     /// Call it with each row, before its value is read.
-    pub(super) fn reached(&mut self, (key, value): RawRow<'_>) -> Result<(), Absent> {
-        let is_large = may_have_own_pages(key, value, self.cache.page_bytes());
+    pub(super) fn reached(&mut self, key: &[u8], value: &StoredValue<'_>) -> Result<(), Absent> {
+        let (is_large, value_bytes) = match *value {
+            StoredValue::Inline(value) => (false, value.len()),
+            StoredValue::Overflow { bytes, .. } => (true, bytes),
+        };
         let is_first_large = is_large && !self.has_large_values;
         self.has_large_values |= is_large;
         let is_due = match &mut self.next {
             NextWindow::AfterBytes(bytes) => {
-                *bytes = bytes.saturating_sub(key.len() + value.len());
+                *bytes = bytes.saturating_sub(key.len() + value_bytes);
                 *bytes == 0
             }
             NextWindow::AtKey(at) => {
@@ -118,24 +126,6 @@ impl<'c> ReadAhead<'c> {
             self.advance(Some(key))
         } else {
             Ok(())
-        }
-    }
-
-    fn upto(
-        cache: &'c PageCache,
-        keyspace: Keyspace,
-        end: Option<&[u8]>,
-        on_miss: OnMiss,
-    ) -> ReadAhead<'c> {
-        ReadAhead {
-            cache,
-            keyspace,
-            on_miss,
-            is_descending: false,
-            end: end.map(<[u8]>::to_vec),
-            window_pages: *READ_AHEAD_PAGES.start(),
-            has_large_values: false,
-            next: NextWindow::AfterBytes(READ_AHEAD_AFTER_BYTES),
         }
     }
 
@@ -156,11 +146,13 @@ impl<'c> ReadAhead<'c> {
             with_values,
             pages_left: self.window_pages,
             is_first_leaf: true,
-            may_overrun: false,
             run: 0..0,
             is_present: true,
         };
-        let next = window.visit(self.cache.root(self.keyspace), from.unwrap_or_default());
+        let next = match self.root {
+            Some(root) => window.visit(root, from.unwrap_or_default()),
+            None => ControlFlow::Continue(()),
+        };
         self.cache.fetch(window.run);
         if window.is_present || self.on_miss == OnMiss::Wait {
             Ok(next.break_value().unwrap_or(NextWindow::Never))
@@ -183,7 +175,7 @@ impl<'c> ReadAhead<'c> {
     }
 
     /// The nodes of a page in the order of the scan, beginning with `first`.
-    fn nodes(&self, page: &Page, first: Option<usize>) -> impl Iterator<Item = usize> + use<> {
+    fn nodes(&self, page: &Page<'_>, first: Option<usize>) -> impl Iterator<Item = usize> + use<> {
         let last = page.nodes() - 1;
         let is_descending = self.is_descending;
         let turn = move |node| if is_descending { last - node } else { node };
@@ -193,14 +185,12 @@ impl<'c> ReadAhead<'c> {
 
 impl Window<'_> {
     /// Visits the pages under `at`, which the scan enters at the key `edge`.
-    fn visit(&mut self, at: Root, edge: &[u8]) -> ControlFlow<NextWindow> {
+    fn visit(&mut self, at: Link, edge: &[u8]) -> ControlFlow<NextWindow> {
         let scan = self.scan;
-        match at.depth {
-            0 => return ControlFlow::Continue(()),
-            1 => return self.visit_leaf(at, edge),
-            _ => {}
+        if at.height == 1 {
+            return self.visit_leaf(at, edge);
         }
-        let Some(branch) = scan.cache.read(at, scan.on_miss) else {
+        let Some(branch) = scan.cache.read(scan.pages, at, scan.on_miss) else {
             self.is_present = false;
             return ControlFlow::Break(NextWindow::AfterBytes(scan.cache.page_bytes()));
         };
@@ -212,21 +202,23 @@ impl Window<'_> {
             } else {
                 branch.key(node + usize::from(scan.is_descending))
             };
-            if visited > 0 && scan.is_past_end(edge) && !self.may_overrun {
+            if visited > 0 && scan.is_past_end(edge) {
                 return ControlFlow::Break(NextWindow::Never);
             }
-            self.visit(branch.child(at, node), edge)?;
+            self.visit(branch.child(node), edge)?;
         }
         ControlFlow::Continue(())
     }
 
-    fn visit_leaf(&mut self, at: Root, edge: &[u8]) -> ControlFlow<NextWindow> {
+    fn visit_leaf(&mut self, at: Link, edge: &[u8]) -> ControlFlow<NextWindow> {
         let scan = self.scan;
         let pages = at.page..at.page + 1;
         let is_first = std::mem::take(&mut self.is_first_leaf);
 
         let is_read = self.with_values || scan.on_miss == OnMiss::Fail;
-        let leaf = is_read.then(|| scan.cache.read(at, scan.on_miss)).flatten();
+        let leaf = is_read
+            .then(|| scan.cache.read(scan.pages, at, scan.on_miss))
+            .flatten();
         if is_read {
             self.is_present &= leaf.is_some();
         } else if !is_first || !scan.cache.holds(pages.clone()) {
@@ -239,7 +231,6 @@ impl Window<'_> {
             return ControlFlow::Break(NextWindow::AtKey(edge.to_vec()));
         }
 
-        self.may_overrun = leaf.is_some() && scan.on_miss == OnMiss::Fail;
         let Some(leaf) = leaf else {
             return ControlFlow::Continue(());
         };
@@ -251,11 +242,11 @@ impl Window<'_> {
                 return ControlFlow::Break(NextWindow::Never);
             }
             let is_ahead = self.from.is_none_or(|from| !scan.is_later(from, key));
-            let Some(pages) = leaf
-                .own_pages(node)
-                .filter(|_| self.with_values && is_ahead)
-            else {
-                continue;
+            let pages = match leaf.value(node) {
+                Ok(StoredValue::Overflow { first, bytes }) if self.with_values && is_ahead => {
+                    first.overflow_pages(bytes, scan.cache.page_bytes())
+                }
+                Ok(_) | Err(_) => continue,
             };
 
             if self.pages_left == 0 {

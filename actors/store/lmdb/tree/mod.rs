@@ -2,52 +2,63 @@
 
 use super::compact::{CompactionStep, Compactor, InstallStep};
 use super::copy::CopyError;
-use super::data_file::{DataFile, PageUse, Reservation, StoreStats};
-use super::databases::{
-    Databases, FolderLock, LmdbOptions, RowTable, clear_stale_readers, lock_folder,
-    open_environment,
-};
-use super::error::{OpenAbort, OpenError};
-use super::packing;
+use super::damage_record::{self, DamageRecord};
+use super::data_file::{self, Reservation, StoreStats};
+use super::databases::{FolderLock, LmdbOptions, lock_folder};
+use super::destination::Destination;
+use super::environment::{Environment, WriteError};
+use super::error::OpenError;
+use super::page::TreeId;
 use super::page_cache::PageCache;
-use super::reserve::{DiskReserve, map_reserve_bytes};
+use super::reserve::map_reserve_bytes;
 use super::snapshot::LmdbSnapshot;
+use super::stored_files::{StoredFiles, Verification, check_stored_format};
+use super::{packing, replacement};
 use crate::epoch::{CloseEvidence, FileIdentity};
 use crate::integrity::{lost_files, witness};
-use crate::keys::environment;
-use crate::platform;
+use crate::keys::environment::{self, CLEAN_KEY, EPOCH_KEY, FORMAT_KEY};
 use crate::rows::{Keyspace, RowChange};
 use crate::tree::{SpaceNeed, Tree};
 use crate::{CommitError, Epoch, FailureCause, StoreError};
-use heed::{Env, RwTxn, WithoutTls};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
-use troupe_base::format::{FormatVersion, SUPPORTED};
-use troupe_base::limits::STORE_HEADROOM_BYTES;
+use tokio::sync::watch;
+use troupe_base::format::SUPPORTED;
+use troupe_base::limits::{PAGE_CHECK_STEP_BYTES, STORE_HEADROOM_BYTES};
 use troupe_base::lock;
 use troupe_base::machine;
 use troupe_base::whole_file::sync_dir;
 
+/// The subfolder in which the files of a new environment are prepared.
+const NEW_FOLDER: &str = "new";
+
 /// An open environment.
 #[derive(Debug)]
 pub struct LmdbTree {
-    env: Env<WithoutTls>,
-    tables: Databases,
+    env: Environment,
     epoch: Epoch,
     /// Whether the epoch ends with this opening.
     epoch_ends: AtomicBool,
     /// Identifies this opening of the environment.
     nonce: u64,
     dir: PathBuf,
-    reserve: DiskReserve,
-    file: DataFile,
     cache: PageCache,
     /// Locked during every [`Tree::apply`], so that a compaction misses no change.
     compactor: Mutex<Compactor>,
+    damage: DamageRecord,
     /// Declared last, so that the lock is released after the environment is closed.
     _in_use: FolderLock,
+}
+
+/// The result of [`LmdbTree::verify_pages`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PageCheckStep {
+    /// The offset in `data.mdb` at which the next step begins.
+    pub next_offset: u64,
+    /// The size of the file's pages. The verification is complete if `next_offset` has reached it.
+    pub file_bytes: u64,
 }
 
 impl LmdbTree {
@@ -56,95 +67,117 @@ impl LmdbTree {
     /// # Errors
     /// [`OpenError`]; stored data is unchanged.
     pub fn open(dir: &Path, options: &LmdbOptions) -> Result<LmdbTree, OpenError> {
+        LmdbTree::open_with_page_size(dir, options, None)
+    }
+
+    /// Like [`LmdbTree::open`], but a new environment gets pages of `page_bytes` instead of the
+    /// size of the system's pages. That must be a power of two from 4 KiB to 32 KiB.
+    ///
+    /// # Errors
+    /// [`OpenError`]; stored data is unchanged.
+    pub fn open_with_page_size(
+        dir: &Path,
+        options: &LmdbOptions,
+        page_bytes: Option<usize>,
+    ) -> Result<LmdbTree, OpenError> {
         let io = |source| OpenError::io(dir, source);
         fs::create_dir_all(dir).map_err(io)?;
         let in_use = lock_folder(dir)?;
 
+        replacement::finish(dir).map_err(io)?;
         lost_files::check(dir, dir, false)?;
-        lost_files::remove_unfinished(dir).map_err(io)?;
+        if !fs::exists(dir.join(data_file::NAME)).map_err(io)? {
+            create_files(dir, page_bytes)?;
+        }
+        check_stored_format(dir)?;
         let compactor = Compactor::new(dir).map_err(io)?;
         let data_file = witness::file_identity(dir).ok();
-        let reserve = DiskReserve::find(dir).map_err(io)?;
 
-        let set_up = || {
-            let env = open_environment(dir, options.map_size)?;
-            // After a failed write of a root page, LMDB puts the older root back without a sync.
-            // The disk may still hold the newer one, whose pages the first transaction reuses.
-            env.force_sync().map_err(OpenAbort::Lmdb)?;
-            clear_stale_readers(&env, dir);
-            set_up_tables(dir, &env, options, data_file).map(|(tables, epoch)| (env, tables, epoch))
-        };
-        let opened = match set_up() {
-            Err(OpenAbort::Lmdb(error)) if reserve.is_disk_full(&error) => {
-                reserve.release();
-                set_up()
-            }
-            opened => opened,
-        };
-        let (env, tables, epoch) = opened.map_err(|abort| abort.at(dir))?;
-
-        // The removal of the clean mark must be durable before anything else is written.
-        env.force_sync()
-            .map_err(|error| OpenError::lmdb(dir, error))?;
+        let env = Environment::open(dir, read_files(dir)?, options.map_size)?;
+        let epoch = begin_epoch(dir, &env, options.fresh_epoch, data_file)?;
         sync_dir(dir).map_err(io)?;
-        if !reserve.take() {
+        if !env.reserve().take() {
             log::warn!(
                 "{}: the disk is almost full: writes that grow may be refused",
                 dir.display()
             );
         }
 
-        let page_bytes = env.unnamed_database_stat().page_size as usize;
-        let tree = LmdbTree {
+        let page_bytes = env.sealed().map.page_bytes();
+        Ok(LmdbTree {
             cache: PageCache::open(dir, page_bytes, machine::memory_limit_bytes()).map_err(io)?,
             env,
-            tables,
             epoch,
             epoch_ends: AtomicBool::new(false),
             nonce: options.fresh_epoch.0,
             dir: dir.to_path_buf(),
-            reserve,
-            file: DataFile::open(dir).map_err(io)?,
             compactor: Mutex::new(compactor),
+            damage: DamageRecord::new(dir),
             _in_use: in_use,
-        };
-        tree.extend_to_root();
-        Ok(tree)
+        })
     }
 
     /// Marks the environment as closed cleanly, so that the next opening resumes the epoch, unless
-    /// [`Tree::end_epoch`] was called. All writers must have stopped. Dropping the tree then closes
-    /// it.
+    /// [`Tree::end_epoch`] was called or damage was found. All writers must have stopped. Dropping
+    /// the tree then closes it.
     ///
     /// # Errors
     /// The mark was not written, and the next opening begins a new epoch. No data is lost.
     pub fn close_clean(&self) -> Result<(), OpenError> {
+        let io = |source| OpenError::io(&self.dir, source);
+        self.env.restore_checksum_file().map_err(io)?;
+        damage_record::forget_starts(&self.dir);
         if self.epoch_ends.load(Ordering::Acquire) {
             return Ok(());
         }
-        self.mark_clean()
-            .map_err(|source| OpenError::lmdb(&self.dir, source))?;
-        if let Err(error) = self.compactor().install(self.nonce, InstallStep::CleanedUp) {
+
+        self.mark_clean().map_err(|error| error.at(&self.dir))?;
+        if let Err(error) = self.compactor().install(self.nonce, InstallStep::Finished) {
             log::warn!("the compacted file could not replace the store's file: {error}");
         }
-        self.extend_to_root();
-        witness::write(&self.dir, self.nonce).map_err(|source| OpenError::io(&self.dir, source))
+        witness::write(&self.dir, self.nonce).map_err(io)
+    }
+
+    /// Subscribes to the description of the first damage that is found. From then on, the tree
+    /// refuses all writes, and the next opening [salvages](crate::salvage) it. Reads of intact
+    /// pages continue to work.
+    pub fn damage(&self) -> watch::Receiver<Option<String>> {
+        self.damage.subscribe()
+    }
+
+    /// Verifies about [`PAGE_CHECK_STEP_BYTES`] of `data.mdb` from `offset` on, which is 0 or the
+    /// result of the previous step. It waits for the disk, and delays checkpoints meanwhile.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`]. Damage is also reported through [`LmdbTree::damage`].
+    pub fn verify_pages(&self, offset: u64) -> Result<PageCheckStep, StoreError> {
+        let page_bytes = self.cache.page_bytes() as u64;
+        let first = offset / page_bytes;
+        let end = first + PAGE_CHECK_STEP_BYTES as u64 / page_bytes;
+        let verified = self.env.verify_pages(first..end);
+        verified.map_err(|error| StoreError::Unreadable(self.failure(error).into()))?;
+
+        let file_bytes = self.env.sealed().file_bytes();
+        if end * page_bytes >= file_bytes {
+            damage_record::forget_starts(&self.dir);
+        }
+        Ok(PageCheckStep {
+            next_offset: file_bytes.min(end * page_bytes),
+            file_bytes,
+        })
     }
 
     /// The environment's size.
-    ///
-    /// # Errors
-    /// [`StoreError::Unreadable`].
-    pub fn stats(&self) -> Result<StoreStats, StoreError> {
-        let txn = self.env.read_txn()?;
-        let pages = PageUse::of(&self.env);
-        Ok(StoreStats {
-            used_bytes: pages.used_bytes(&self.tables, &txn)?,
-            map_bytes: pages.map_bytes,
-            file_bytes: pages.file_bytes,
-            items: self.tables.of(Keyspace::Items).len(&txn)?,
-            partitions: self.tables.of(Keyspace::Partitions).len(&txn)?,
-        })
+    pub fn stats(&self) -> StoreStats {
+        let sealed = self.env.sealed();
+        let rows = |keyspace| sealed.tree(TreeId::Rows(keyspace)).rows;
+        StoreStats {
+            used_bytes: sealed.used_bytes(),
+            map_bytes: self.env.map_bytes(),
+            file_bytes: sealed.file_bytes(),
+            items: rows(Keyspace::Items),
+            partitions: rows(Keyspace::Partitions),
+        }
     }
 
     /// Copies more rows into the compacted file, and starts a compaction if none runs.
@@ -153,11 +186,11 @@ impl LmdbTree {
     /// [`CopyError`]; the compaction is cancelled, and no data is lost.
     pub fn compact_step(&self) -> Result<CompactionStep, CopyError> {
         let mut compactor = self.compactor();
-        let source = self
-            .stats()
-            .and_then(|stats| Ok((stats.used_bytes, self.view()?)));
-        let (used_bytes, view) = source.inspect_err(|_| compactor.cancel())?;
-        compactor.step(&view, used_bytes, &self.reserve)
+        compactor.step(
+            &self.snapshot(),
+            self.stats().used_bytes,
+            self.env.reserve(),
+        )
     }
 
     /// Whether a compacted file is complete, and waits for a clean close.
@@ -174,76 +207,72 @@ impl LmdbTree {
         lock(&self.compactor)
     }
 
-    fn mark_clean(&self) -> heed::Result<()> {
-        let mut txn = self.env.write_txn()?;
-        let nonce = environment::encode_u64(self.nonce);
-        self.tables
-            .of(Keyspace::Environment)
-            .put(&mut txn, environment::CLEAN_KEY, &nonce)?;
-        txn.commit()?;
-        self.env.force_sync()
+    fn snapshot(&self) -> LmdbSnapshot<'_> {
+        LmdbSnapshot::new(self.env.sealed(), &self.damage, &self.cache)
     }
 
-    /// Writes `rows` in one transaction.
-    fn write(&self, rows: &[RowChange<'_>]) -> Result<(), CommitError> {
-        let mut txn = self.env.write_txn()?;
-        let rows = rows.iter().copied();
-        packing::apply(
-            &self.tables,
-            &mut txn,
-            &*self.env.read_txn()?,
-            self.cache.page_bytes(),
-            rows,
-        )?;
+    fn mark_clean(&self) -> Result<(), WriteError> {
+        let nonce = environment::encode_u64(self.nonce);
+        self.write(&[environment_row(CLEAN_KEY, Some(&nonce))])
+    }
 
-        if self.reserve.take() {
-            let pages = PageUse::of(&self.env);
-            if let Err(error) = self.file.grow_ahead(pages.file_bytes, pages.map_bytes) {
-                log::debug!("{}: {error}", self.dir.display());
+    /// Writes `rows` in one transaction, unless damage was found.
+    fn write(&self, rows: &[RowChange<'_>]) -> Result<(), WriteError> {
+        if let Some(damage) = self.damage.first() {
+            return Err(damage.into());
+        }
+        let written = self.env.commit(rows, |txn| {
+            packing::apply(txn, rows)?;
+            self.grow_ahead();
+            Ok(())
+        });
+
+        match &written {
+            Ok(()) => self.cache.committed(),
+            // The retry can use the pages that dead readers pinned.
+            Err(WriteError::MapFull) => self.env.clear_stale_readers(),
+            Err(WriteError::Damaged(damage)) => self.damage.record(damage),
+            Err(WriteError::DiskFull | WriteError::Failed(_)) => {}
+        }
+        written
+    }
+
+    fn grow_ahead(&self) {
+        let stats = self.stats();
+        if self.env.reserve().take()
+            && let Err(error) = self
+                .env
+                .file()
+                .grow_ahead(stats.file_bytes, stats.map_bytes)
+        {
+            log::debug!("{}: {error}", self.dir.display());
+        }
+    }
+
+    /// Records damage, and returns the cause of a fatal error.
+    fn failure(&self, error: WriteError) -> FailureCause {
+        match error {
+            WriteError::Damaged(damage) => {
+                self.damage.record(&damage);
+                FailureCause::Damaged(damage)
+            }
+            WriteError::Failed(heed::Error::Io(error)) => error.into(),
+            WriteError::Failed(error) => error.into(),
+            WriteError::MapFull | WriteError::DiskFull => {
+                std::io::Error::from(std::io::ErrorKind::StorageFull).into()
             }
         }
-
-        txn.commit()
-            .map_err(|error| self.classify_failed_commit(error))?;
-        platform::flush_root(&self.env)?;
-        self.cache.committed();
-        self.extend_to_root();
-        Ok(())
     }
 
     /// Has the disk read the pages that `rows` will change all at once, instead of one fault after
     /// the other.
     fn fetch_leaves(&self, rows: &[RowChange<'_>]) {
+        let sealed = self.env.sealed();
         for rows in rows.chunk_by(|a, b| a.keyspace == b.keyspace) {
-            let keys: Vec<&[u8]> = rows.iter().map(|row| row.key).collect();
-            self.cache
-                .fetch_leaves(self.cache.root(rows[0].keyspace), &keys);
-        }
-    }
-
-    /// Keeps the file as long as its root page states, so that its free pages have blocks on the
-    /// disk.
-    fn extend_to_root(&self) {
-        if let Err(error) = self.file.extend_to(PageUse::of(&self.env).file_bytes) {
-            log::warn!(
-                "{}: the file cannot be made longer: {error}",
-                self.dir.display()
-            );
-        }
-    }
-
-    /// A full disk is survivable even during the sync: no root reaches the transaction's pages, and
-    /// every earlier transaction was synced before its root was written. Any other I/O error breaks
-    /// the store.
-    fn classify_failed_commit(&self, error: heed::Error) -> CommitError {
-        if !self.reserve.is_disk_full(&error) {
-            return CommitError::from(error);
-        }
-        self.reserve.release();
-        // If writing the root failed, LMDB refuses all further write transactions.
-        match self.env.write_txn() {
-            Ok(_) => CommitError::DiskFull,
-            Err(error) => FailureCause::from(error).into(),
+            if let Some(root) = sealed.root(rows[0].keyspace) {
+                let keys: Vec<&[u8]> = rows.iter().map(|row| row.key).collect();
+                self.cache.fetch_leaves(sealed.map.pages(), root, &keys);
+            }
         }
     }
 }
@@ -252,18 +281,12 @@ impl Tree for LmdbTree {
     type View<'t> = LmdbSnapshot<'t>;
 
     fn view(&self) -> Result<LmdbSnapshot<'_>, StoreError> {
-        Ok(LmdbSnapshot::new(
-            self.env.read_txn()?,
-            &self.tables,
-            &self.cache,
-        ))
+        Ok(self.snapshot())
     }
 
     fn probe<'t>(&'t self, has_missed: &'t AtomicBool) -> Option<LmdbSnapshot<'t>> {
-        self.cache
-            .is_check_due()
-            .then(|| Some(self.view().ok()?.into_probe(has_missed)))
-            .flatten()
+        let is_due = self.cache.is_check_due();
+        is_due.then(|| self.snapshot().into_probe(has_missed))
     }
 
     fn has_disk(&self) -> bool {
@@ -282,30 +305,28 @@ impl Tree for LmdbTree {
             .filter(|row| compactor.has_passed(row))
             .collect();
 
-        let written = self.write(&rows);
-        if written == Err(CommitError::MapFull) {
-            // The retry can use the pages that dead readers pinned.
-            clear_stale_readers(&self.env, &self.dir);
-        }
-        written.map(|()| compactor.mirror(&to_mirror))
+        self.write(&rows).map_err(|error| match error {
+            WriteError::MapFull => CommitError::MapFull,
+            WriteError::DiskFull => CommitError::DiskFull,
+            fatal => self.failure(fatal).into(),
+        })?;
+        compactor.mirror(&to_mirror);
+        Ok(())
     }
 
     /// Checks that the rows fit into the map in the worst case, and allocates disk blocks for them.
     fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
         let need = need.with_pages_of(self.cache.page_bytes() as u64);
-        let txn = self.env.read_txn()?;
-        let pages = PageUse::of(&self.env);
-        let used = pages
-            .used_bytes(&self.tables, &txn)?
-            .saturating_add(need.pages_bytes());
+        let stats = self.stats();
+        let used = stats.used_bytes.saturating_add(need.pages_bytes());
         let fits = |bytes: u64| used.saturating_add(map_reserve_bytes(bytes)) <= bytes;
-        if !fits(pages.map_bytes) {
+        if !fits(stats.map_bytes) {
             return Err(CommitError::MapFull);
         }
 
         // Without the reserve the disk may be full, so only the file's own pages count.
-        if !self.reserve.take() {
-            return if fits(pages.file_bytes) {
+        if !self.env.reserve().take() {
+            return if fits(stats.file_bytes) {
                 Ok(())
             } else {
                 Err(CommitError::DiskFull)
@@ -317,20 +338,21 @@ impl Tree for LmdbTree {
         let end = if need.own_bytes == 0 {
             0
         } else {
-            pages.file_bytes.saturating_add(need.own_bytes)
+            stats.file_bytes.saturating_add(need.own_bytes)
         };
         match self
-            .file
+            .env
+            .file()
             .reserve(used.max(end).saturating_add(STORE_HEADROOM_BYTES))
         {
             Reservation::Made => Ok(()),
             // Deletions freed pages inside the file. If a large row finds no contiguous ones, it
             // stays durable in the journal, and growing writes are refused until there is space.
-            Reservation::NoSpace if fits(pages.file_bytes) => Ok(()),
+            Reservation::NoSpace if fits(stats.file_bytes) => Ok(()),
             Reservation::NoSpace => Err(CommitError::DiskFull),
             Reservation::Unsupported => {
-                let missing = used.saturating_sub(pages.file_bytes);
-                if self.reserve.has_left(missing) {
+                let missing = used.saturating_sub(stats.file_bytes);
+                if self.env.reserve().has_left(missing) {
                     Ok(())
                 } else {
                     Err(CommitError::DiskFull)
@@ -340,48 +362,26 @@ impl Tree for LmdbTree {
     }
 
     fn is_low_on_space(&self) -> bool {
-        let Ok(txn) = self.env.read_txn() else {
-            return true;
-        };
-        let pages = PageUse::of(&self.env);
-        let Ok(used) = pages.used_bytes(&self.tables, &txn) else {
-            return true;
-        };
-        let margin = 2 * (STORE_HEADROOM_BYTES + map_reserve_bytes(pages.map_bytes));
-        used.saturating_add(margin) > pages.map_bytes || !self.reserve.is_ample()
+        let stats = self.stats();
+        let margin = 2 * (STORE_HEADROOM_BYTES + map_reserve_bytes(stats.map_bytes));
+        stats.used_bytes.saturating_add(margin) > stats.map_bytes || !self.env.reserve().is_ample()
     }
 
     fn free_bytes(&self) -> u64 {
-        let pages = PageUse::of(&self.env);
-        let used = self
-            .env
-            .read_txn()
-            .ok()
-            .and_then(|txn| pages.used_bytes(&self.tables, &txn).ok());
-        let size = pages
-            .map_bytes
-            .min(pages.file_bytes.saturating_add(self.reserve.left()));
-        used.map_or(0, |used| {
-            (size - map_reserve_bytes(size)).saturating_sub(used)
-        })
+        let stats = self.stats();
+        let on_disk = stats.file_bytes.saturating_add(self.env.reserve().left());
+        let size = stats.map_bytes.min(on_disk);
+        (size - map_reserve_bytes(size)).saturating_sub(stats.used_bytes)
     }
 
     fn outcome_bytes(&self) -> u64 {
-        let stat = self
-            .env
-            .read_txn()
-            .and_then(|txn| self.tables.of(Keyspace::Outcomes).stat(&txn));
-        stat.map_or(0, |stat| {
-            super::data_file::pages(&stat) * u64::from(stat.page_size)
-        })
+        let outcomes = self.env.sealed().tree(TreeId::Rows(Keyspace::Outcomes));
+        outcomes.pages * self.cache.page_bytes() as u64
     }
 
     fn release_space(&self) {
-        // Only the holder of the write transaction may set the file's length.
-        let Ok(_txn) = self.env.write_txn() else {
-            return;
-        };
-        if let Err(error) = self.file.release() {
+        // Only the writer may set the file's length.
+        if let Err(error) = self.env.without_commits(|| self.env.file().release()) {
             log::debug!("{}: {error}", self.dir.display());
         }
     }
@@ -398,83 +398,91 @@ impl Tree for LmdbTree {
 #[cfg(test)]
 mod tests;
 
-/// `data_file` is the identity of the file before it was opened.
-fn set_up_tables(
-    dir: &Path,
-    env: &Env<WithoutTls>,
-    options: &LmdbOptions,
-    data_file: Option<FileIdentity>,
-) -> Result<(Databases, Epoch), OpenAbort> {
-    let mut epoch = options.fresh_epoch;
-    let tables = Databases::open(env, |txn, environment| {
-        check_format(dir, txn, environment)?;
-        epoch = begin_epoch(dir, txn, environment, options.fresh_epoch, data_file)?;
-        Ok(())
-    })?;
-    Ok((tables, epoch))
+/// Creates the files of an empty store in `dir`. They appear together and complete, so a `data.mdb`
+/// without keyspaces or checksums is always damage, and never a new store.
+fn create_files(dir: &Path, page_bytes: Option<usize>) -> Result<(), OpenError> {
+    let io = |source| OpenError::io(dir, source);
+    let staged = dir.join(NEW_FOLDER);
+    replacement::remove_folder(&staged).map_err(io)?;
+
+    // A new store gets the oldest format version, because its cluster may still use that.
+    let format = environment::encode_format(SUPPORTED.oldest);
+    let rows = [environment_row(FORMAT_KEY, Some(&format))];
+    drop(Destination::create(&staged, page_bytes)?.apply(&rows)?);
+
+    replacement::commit(dir, &staged).map_err(io)?;
+    replacement::finish(dir).map_err(io)
 }
 
-/// Refuses a format that this version cannot read, before anything is changed. A new store gets the
-/// oldest one, because its cluster may still use that.
-fn check_format(
-    dir: &Path,
-    txn: &mut RwTxn<'_>,
-    environment: RowTable<'_>,
-) -> Result<(), OpenAbort> {
-    let Some(row) = environment.get(txn, environment::FORMAT_KEY)? else {
-        return Ok(environment.put(
-            txn,
-            environment::FORMAT_KEY,
-            &environment::encode_format(SUPPORTED.oldest),
-        )?);
+/// Reads the files in `dir`. Refuses a store whose damage an earlier process has recorded.
+fn read_files(dir: &Path) -> Result<StoredFiles, OpenError> {
+    if let Some(damage) = damage_record::read(dir).map_err(|source| OpenError::io(dir, source))? {
+        return Err(OpenError::damaged(dir, damage));
+    }
+
+    let verification = if damage_record::count_start(dir) {
+        log::warn!(
+            "{}: the node has crashed repeatedly, so all pages are verified before it starts",
+            dir.display()
+        );
+        Verification::AllPages
+    } else {
+        Verification::Roots
     };
-    let found = environment::decode_format(row)
-        .filter(|found| *found >= FormatVersion::FIRST)
-        .ok_or_else(|| corrupt(dir, "format"))?;
-    let dir = dir.to_path_buf();
-    Err(OpenAbort::Known(match found {
-        found if found > SUPPORTED.newest => OpenError::NewerFormat { dir, found },
-        found if found < SUPPORTED.oldest => OpenError::OlderFormat { dir, found },
-        _ => return Ok(()),
-    }))
+    let files = StoredFiles::read(dir, verification)?;
+
+    if verification == Verification::AllPages && files.damage.is_none() {
+        damage_record::forget_starts(dir);
+    }
+    Ok(files)
 }
 
 /// Resumes the epoch if the same file was closed cleanly, and begins a new one otherwise. In both
-/// cases it removes the evidence of the clean close.
+/// cases it durably removes the evidence of the clean close. `data_file` is the identity of the
+/// file before it was opened.
 fn begin_epoch(
     dir: &Path,
-    txn: &mut RwTxn<'_>,
-    table: RowTable<'_>,
+    env: &Environment,
     fresh: Epoch,
     data_file: Option<FileIdentity>,
-) -> Result<Epoch, OpenAbort> {
-    let stored = table
-        .get(txn, environment::EPOCH_KEY)?
-        .and_then(environment::decode_u64);
-    let mark = table
-        .get(txn, environment::CLEAN_KEY)?
-        .and_then(environment::decode_u64);
+) -> Result<Epoch, OpenError> {
+    let sealed = env.sealed();
+    let number = |key| {
+        let row = sealed
+            .map
+            .pages()
+            .get(sealed.root(Keyspace::Environment), key);
+        let row = row.map_err(|damage| OpenError::damaged(dir, damage))?;
+        Ok::<_, OpenError>(row.and_then(environment::decode_u64))
+    };
     let evidence = CloseEvidence {
-        epoch: stored.map(Epoch),
-        mark,
+        epoch: number(EPOCH_KEY)?.map(Epoch),
+        mark: number(CLEAN_KEY)?,
         witness: witness::read(dir),
         file: data_file,
     };
     let epoch = evidence.epoch(fresh);
+    witness::remove(dir).map_err(|source| OpenError::io(dir, source))?;
 
-    witness::remove(dir).map_err(|source| OpenAbort::Known(OpenError::io(dir, source)))?;
-    table.delete(txn, environment::CLEAN_KEY)?;
-    table.put(
-        txn,
-        environment::EPOCH_KEY,
-        &environment::encode_u64(epoch.0),
-    )?;
+    let encoded = environment::encode_u64(epoch.0);
+    let rows = [
+        environment_row(CLEAN_KEY, None),
+        environment_row(EPOCH_KEY, Some(&encoded)),
+    ];
+    let commit = || env.commit(&rows, |txn| packing::apply(txn, &rows));
+    let committed = match commit() {
+        // The failed commit has released the reserve.
+        Err(WriteError::DiskFull) => commit(),
+        committed => committed,
+    };
+    committed.map_err(|error| error.at(dir))?;
     Ok(epoch)
 }
 
-fn corrupt(dir: &Path, row: &'static str) -> OpenAbort {
-    OpenAbort::Known(OpenError::Corrupt {
-        dir: dir.to_path_buf(),
-        row,
-    })
+fn environment_row<'r>(key: &'r [u8], value: Option<&'r [u8]>) -> RowChange<'r> {
+    RowChange {
+        keyspace: Keyspace::Environment,
+        key,
+        value,
+    }
 }

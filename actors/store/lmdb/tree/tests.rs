@@ -3,7 +3,9 @@
 use super::*;
 use crate::journalled::{Durability, JournalOptions, NodeStore};
 use crate::range::KeyRange;
+use crate::rows::RowView;
 use crate::{SerialNumber, Snapshot, Store, Write};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
@@ -140,8 +142,8 @@ fn a_store_that_is_killed_at_any_step_of_a_compaction_opens_with_all_that_it_hel
     for last in [
         InstallStep::Marked,
         InstallStep::Closed,
-        InstallStep::Renamed,
-        InstallStep::CleanedUp,
+        InstallStep::Committed,
+        InstallStep::Finished,
     ] {
         check(Some(last));
     }
@@ -154,50 +156,60 @@ fn options() -> LmdbOptions {
     }
 }
 
-/// LMDB does not write the pages that a transaction allocates and frees again. After a crash
-/// between such a commit and the extension of the file, the store was refused as cut short.
+/// LMDB does not write the pages that a transaction allocates and frees again, and a crash may come
+/// before the file is extended to include them.
 #[test]
 fn a_file_that_lacks_only_free_pages_opens() {
-    // The longer list of free pages has pages of its own.
+    // The longer list of free pages has overflow pages.
     for rows in [200_u32, 3000] {
         let dir = tempfile::tempdir().unwrap();
         let tree = LmdbTree::open(dir.path(), &options()).unwrap();
-        let write = |added: u32, removed: u32| {
-            let table = tree.tables.of(Keyspace::Items);
-            let mut txn = tree.env.write_txn().unwrap();
-            (0..added).for_each(|key| table.put(&mut txn, &key.to_be_bytes(), &[7; 900]).unwrap());
-            (0..removed)
-                .rev()
-                .for_each(|key| assert!(table.delete(&mut txn, &key.to_be_bytes()).unwrap()));
-            txn.commit().unwrap();
+        let keys: Vec<_> = (0..rows).map(u32::to_be_bytes).collect();
+        let change = |key, value| RowChange {
+            keyspace: Keyspace::Control,
+            key,
+            value,
         };
         // LMDB takes the pages for its list from those that earlier transactions freed.
-        (0..3).for_each(|_| write(1, 0));
-        write(rows, rows);
-        let stated = PageUse::of(&tree.env).file_bytes;
-        let length = || fs::metadata(dir.path().join("data.mdb")).unwrap().len();
+        (0..3).for_each(|_| tree.write(&[change(b"a", Some(b"b"))]).unwrap());
+        let added = keys.iter().map(|key| change(key, Some(&[7; 900])));
+        let removed = keys.iter().rev().map(|key| change(key, None));
+        tree.write(&added.chain(removed).collect::<Vec<_>>())
+            .unwrap();
+
+        let stated = tree.stats().file_bytes;
+        let page_bytes = tree.cache.page_bytes() as u64;
         drop(tree);
-        assert!(length() < stated, "{rows}: LMDB wrote its last page");
+        truncate(dir.path(), stated - page_bytes);
         LmdbTree::open(dir.path(), &options()).unwrap();
-        assert!(length() >= stated);
+        assert!(fs::metadata(dir.path().join("data.mdb")).unwrap().len() >= stated);
     }
 }
 
-#[test]
-fn a_new_file_whose_root_pages_are_torn_is_created_again() {
-    for bytes in [512, 4096, 8192] {
-        let dir = tempfile::tempdir().unwrap();
-        let tear = || fs::write(dir.path().join("data.mdb"), vec![0; bytes]).unwrap();
-        tear();
-        LmdbTree::open(dir.path(), &options()).unwrap();
-        tear();
-        let used = LmdbTree::open(dir.path(), &options());
-        assert!(matches!(used, Err(OpenError::Lost { .. })), "{used:?}");
-    }
+fn truncate(dir: &Path, bytes: u64) {
+    let file = fs::File::options().write(true).open(dir.join("data.mdb"));
+    file.unwrap().set_len(bytes).unwrap();
 }
 
 #[test]
-fn a_file_that_lacks_a_used_page_is_refused_although_its_free_pages_can_be_read() {
+fn a_creation_that_was_killed_is_repeated_or_finished() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join(NEW_FOLDER)).unwrap();
+    fs::write(dir.path().join(NEW_FOLDER).join("data.mdb"), [0; 512]).unwrap();
+    drop(LmdbTree::open(dir.path(), &options()).unwrap());
+
+    // The kill has come between the moves of the two files.
+    fs::create_dir(dir.path().join("next")).unwrap();
+    fs::rename(
+        dir.path().join("data.mdb"),
+        dir.path().join("next/data.mdb"),
+    )
+    .unwrap();
+    LmdbTree::open(dir.path(), &options()).unwrap();
+}
+
+#[test]
+fn a_file_that_lacks_a_used_page_is_damaged_although_its_free_list_can_be_read() {
     let dir = tempfile::tempdir().unwrap();
     let tree = LmdbTree::open(dir.path(), &options()).unwrap();
     for bytes in [1, 1, 1, 1, 1, 1, 1 << 20] {
@@ -206,39 +218,38 @@ fn a_file_that_lacks_a_used_page_is_refused_although_its_free_pages_can_be_read(
             key: b"key",
             value: Some(&vec![7; bytes]),
         };
-        let mut txn = tree.env.write_txn().unwrap();
-        tree.tables.apply(&mut txn, &row).unwrap();
-        txn.commit().unwrap();
+        tree.write(&[row]).unwrap();
     }
-    let stated = PageUse::of(&tree.env).file_bytes;
+    let stated = tree.stats().file_bytes;
     drop(tree);
-    fs::File::options()
-        .write(true)
-        .open(dir.path().join("data.mdb"))
-        .unwrap()
-        .set_len(stated - 1)
-        .unwrap();
+    truncate(dir.path(), stated - 1);
     let short = LmdbTree::open(dir.path(), &options());
-    assert!(matches!(short, Err(OpenError::Lost { .. })), "{short:?}");
+    assert!(matches!(short, Err(OpenError::Damaged { .. })), "{short:?}");
 }
 
-/// Creates a store, overwrites one of its own metadata rows, and opens it again. A refusal must not
-/// change the file.
-fn reopen_with(key: &[u8], row: &[u8]) -> Result<LmdbTree, OpenError> {
+/// Creates a store, and overwrites one of its own metadata rows.
+fn store_with(key: &[u8], row: &[u8]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let store = LmdbTree::open(dir.path(), &options()).unwrap();
-    let mut txn = store.env.write_txn().unwrap();
-    store
-        .tables
-        .of(Keyspace::Environment)
-        .put(&mut txn, key, row)
-        .unwrap();
-    txn.commit().unwrap();
-    drop(store);
-    let file = || fs::read(dir.path().join("data.mdb")).unwrap();
-    let before = file();
-    LmdbTree::open(dir.path(), &options())
-        .inspect_err(|_| assert!(file() == before, "the file changed"))
+    store.write(&[environment_row(key, Some(row))]).unwrap();
+    dir
+}
+
+/// Opens a store. A refusal must not change any file.
+fn reopen(dir: &Path) -> Result<LmdbTree, OpenError> {
+    let files = || {
+        let paths = fs::read_dir(dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
+        let paths = paths.filter(|path| !path.ends_with("reserve"));
+        BTreeMap::from_iter(paths.map(|path| (path.clone(), fs::read(path).unwrap())))
+    };
+    let before = files();
+    LmdbTree::open(dir, &options()).inspect_err(|_| assert!(files() == before, "a file changed"))
+}
+
+fn reopen_with(key: &[u8], row: &[u8]) -> Result<LmdbTree, OpenError> {
+    reopen(store_with(key, row).path())
 }
 
 #[test]
@@ -282,28 +293,31 @@ fn a_raised_store_and_its_copy_are_refused_without_a_checkpoint() {
 }
 
 #[test]
-fn a_row_that_no_version_writes_is_refused() {
-    for row in [&b"x"[..], &[0; 4], &[0, 0, 0, FormatVersion::FIRST.0 - 1]] {
-        let error = reopen_with(environment::FORMAT_KEY, row).unwrap_err();
-        assert!(
-            matches!(error, OpenError::Corrupt { row: "format", .. }),
-            "{error}"
-        );
+fn a_store_from_before_the_checksums_is_refused_as_old_and_not_as_damaged() {
+    let dir = store_with(FORMAT_KEY, &[0, 0, 0, FormatVersion::FIRST.0 - 1]);
+    fs::remove_file(dir.path().join("data.sums")).unwrap();
+    let error = reopen(dir.path()).unwrap_err();
+    assert!(
+        matches!(error, OpenError::UnreleasedFormat { .. }),
+        "{error}"
+    );
+}
+
+#[test]
+fn a_format_that_no_finished_store_has_is_refused() {
+    for row in [&b"x"[..], &[0; 4]] {
+        let error = reopen_with(FORMAT_KEY, row).unwrap_err();
+        assert!(matches!(error, OpenError::Unfinished { .. }), "{error}");
     }
 }
 
 #[test]
 fn a_clean_mark_without_its_witness_proves_nothing() {
     let mark = environment::encode_u64(1);
-    let store = reopen_with(environment::CLEAN_KEY, &mark).unwrap();
+    let store = reopen_with(CLEAN_KEY, &mark).unwrap();
     assert_eq!(store.epoch, Epoch(1));
-    let txn = store.env.read_txn().unwrap();
     assert_eq!(
-        store
-            .tables
-            .of(Keyspace::Environment)
-            .get(&txn, environment::CLEAN_KEY)
-            .unwrap(),
-        None
+        store.snapshot().row(Keyspace::Environment, CLEAN_KEY),
+        Ok(None)
     );
 }

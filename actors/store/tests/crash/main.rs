@@ -21,7 +21,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use tree::{CrashTree, TreeState};
+use tree::{CrashTree, TreeFiles, TreeState};
 use troupe_store::journal::JournalHeader;
 use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::lmdb::{LmdbTree, OpenError};
@@ -57,7 +57,7 @@ struct CrashScenario {
 impl CrashScenario {
     /// Runs the store repeatedly, each time from a crash image of the previous run. Returns the
     /// number of images checked.
-    fn run(seed: u64, dir: &Path, new_tree: &[u8], images_max: usize) -> usize {
+    fn run(seed: u64, dir: &Path, new_tree: &TreeFiles, images_max: usize) -> usize {
         let mut random = StdRng::seed_from_u64(seed);
         let durability = if random.random_bool(0.5) {
             Durability::Commit
@@ -72,7 +72,7 @@ impl CrashScenario {
             promised: 0,
             images: 0,
         };
-        let mut disk = (new_tree.to_vec(), FileState::new(HEADER));
+        let mut disk = (new_tree.clone(), FileState::new(HEADER));
         while scenario.images < images_max && scenario.models.len() < 80 {
             disk = scenario.run_once(dir, &disk);
         }
@@ -81,7 +81,7 @@ impl CrashScenario {
 
     /// Opens the store, runs some operations, checks a crash image for each crash point, and
     /// returns the disk for the next run.
-    fn run_once(&mut self, dir: &Path, disk: &(Vec<u8>, FileState)) -> (Vec<u8>, FileState) {
+    fn run_once(&mut self, dir: &Path, disk: &(TreeFiles, FileState)) -> (TreeFiles, FileState) {
         let (store, file, moments) = self.open(dir, disk, self.promised).unwrap();
         let groups = store.last_commit().sequence as usize;
         assert!(
@@ -155,7 +155,7 @@ impl CrashScenario {
     fn check(
         &mut self,
         dir: &Path,
-        disk: &(Vec<u8>, FileState),
+        disk: &(TreeFiles, FileState),
         moment: &Moment,
         all: &[Model],
     ) -> usize {
@@ -185,11 +185,11 @@ impl CrashScenario {
     fn open(
         &self,
         dir: &Path,
-        (tree, journal): &(Vec<u8>, FileState),
+        (tree, journal): &(TreeFiles, FileState),
         promised: usize,
     ) -> Result<(CrashStore, CrashFile, Arc<Moments>), troupe_store::journal::JournalError> {
         clear(dir);
-        fs::write(dir.join("data.mdb"), tree).unwrap();
+        tree.write(dir);
         // A process forked by another test holds the inherited lock until it calls `exec`.
         let tree = loop {
             match LmdbTree::open(dir, &options(1)) {
@@ -199,7 +199,7 @@ impl CrashScenario {
         };
         let now = Moment {
             journal: journal.clone(),
-            tree: TreeState::of(dir),
+            tree: TreeState::synced(TreeFiles::read(dir)),
             promised,
         };
         let moments = Arc::new(Moments::new(now));
@@ -257,7 +257,13 @@ impl CrashScenario {
 
 /// Removes the store but keeps the reserve file, which is slow to create.
 fn clear(dir: &Path) {
-    for name in ["data.mdb", "lock.mdb", "closed-cleanly"] {
+    for name in [
+        "data.mdb",
+        "data.sums",
+        "lock.mdb",
+        "closed-cleanly",
+        "unclean-starts",
+    ] {
         let _ = fs::remove_file(dir.join(name));
     }
 }
@@ -276,7 +282,7 @@ fn folder() -> tempfile::TempDir {
 fn run_scenarios(first_seed: u64, images_max: usize) {
     let dir = folder();
     drop(LmdbTree::open(dir.path(), &options(1)).unwrap());
-    let new_tree = TreeState::of(dir.path()).after_crash(|| true);
+    let new_tree = TreeFiles::read(dir.path());
     let mut images = 0;
     let mut seed = first_seed;
     while images < images_max {

@@ -1,6 +1,8 @@
-//! Crash points of the tree's file. LMDB writes the file itself, so they are derived from its
-//! content before and after each transaction: first the new pages are in flight under the old root,
-//! then they are synced, then the root follows in one sector.
+//! Crash points of the tree's files, `data.mdb` and `data.sums`.
+//!
+//! The crash points are derived from the contents of both files before and after each transaction.
+//! A transaction has four stages, and a sync ends each stage: the new pages, LMDB's meta page, the
+//! checksums of the new pages, and the header of the checksum file.
 
 use super::moment::Moments;
 use std::fs;
@@ -14,46 +16,89 @@ use troupe_store::{CommitError, Epoch, StoreError};
 
 const PAGE_BYTES: usize = 4096;
 
-/// The file's durable content and the pages in flight.
+/// The contents of the tree's files.
+#[derive(Clone, Debug)]
+pub(crate) struct TreeFiles {
+    data: Arc<Vec<u8>>,
+    checksums: Arc<Vec<u8>>,
+}
+
+impl TreeFiles {
+    /// Reads the files, without the trailing zero pages that `data.mdb` was grown by.
+    pub(crate) fn read(dir: &Path) -> TreeFiles {
+        let mut data = fs::read(dir.join("data.mdb")).unwrap();
+        let pages = data
+            .chunks(PAGE_BYTES)
+            .rposition(|page| page != &[0; PAGE_BYTES][..page.len()]);
+        data.truncate(pages.map_or(0, |last| last + 1) * PAGE_BYTES);
+        TreeFiles {
+            data: Arc::new(data),
+            checksums: Arc::new(fs::read(dir.join("data.sums")).unwrap()),
+        }
+    }
+
+    pub(crate) fn write(&self, dir: &Path) {
+        fs::write(dir.join("data.mdb"), &*self.data).unwrap();
+        fs::write(dir.join("data.sums"), &*self.checksums).unwrap();
+    }
+
+    /// Returns the files at the end of each stage of the transaction that leads to `after`.
+    fn stages_to(&self, after: TreeFiles) -> [TreeFiles; 4] {
+        let with_old_start = |new: &[u8], old: &[u8], bytes: usize| {
+            Arc::new([&old[..bytes], &new[bytes..]].concat())
+        };
+        let pages = TreeFiles {
+            data: with_old_start(&after.data, &self.data, 2 * PAGE_BYTES),
+            ..self.clone()
+        };
+        let meta_page = TreeFiles {
+            data: Arc::clone(&after.data),
+            ..self.clone()
+        };
+        let checksums = TreeFiles {
+            checksums: with_old_start(&after.checksums, &self.checksums, SECTOR_BYTES),
+            ..after.clone()
+        };
+        [pages, meta_page, checksums, after]
+    }
+}
+
+/// The durable contents of the files, and the writes that are not synced yet.
 #[derive(Clone, Debug)]
 pub(crate) struct TreeState {
-    bytes: Arc<Vec<u8>>,
-    /// The file with a transaction's pages and without its root.
-    coming: Option<Arc<Vec<u8>>>,
+    durable: TreeFiles,
+    /// The contents after the next sync.
+    coming: TreeFiles,
 }
 
 impl TreeState {
-    pub(crate) fn of(dir: &Path) -> TreeState {
+    pub(crate) fn synced(files: TreeFiles) -> TreeState {
         TreeState {
-            bytes: Arc::new(read(dir)),
-            coming: None,
+            durable: files.clone(),
+            coming: files,
         }
     }
 
-    /// The file after a crash. `keeps` decides for each sector in flight whether it survives.
-    pub(crate) fn after_crash(&self, mut keeps: impl FnMut() -> bool) -> Vec<u8> {
-        let mut bytes = self.bytes.to_vec();
-        let Some(coming) = &self.coming else {
-            return bytes;
-        };
-        bytes.resize(bytes.len().max(coming.len()), 0);
-        for (at, sector) in (0..).step_by(SECTOR_BYTES).zip(coming.chunks(SECTOR_BYTES)) {
-            if bytes[at..at + SECTOR_BYTES] != *sector && keeps() {
-                bytes[at..at + SECTOR_BYTES].copy_from_slice(sector);
+    /// Returns the files after a crash. `keeps` decides whether each unsynced sector survives.
+    pub(crate) fn after_crash(&self, mut keeps: impl FnMut() -> bool) -> TreeFiles {
+        let mut mix = |durable: &[u8], coming: &[u8]| {
+            let mut bytes = durable.to_vec();
+            bytes.resize(bytes.len().max(coming.len()), 0);
+            for (old, new) in bytes
+                .chunks_mut(SECTOR_BYTES)
+                .zip(coming.chunks(SECTOR_BYTES))
+            {
+                if old != new && keeps() {
+                    old.copy_from_slice(new);
+                }
             }
+            Arc::new(bytes)
+        };
+        TreeFiles {
+            data: mix(&self.durable.data, &self.coming.data),
+            checksums: mix(&self.durable.checksums, &self.coming.checksums),
         }
-        bytes
     }
-}
-
-/// The file without the trailing zero pages that it was grown by.
-fn read(dir: &Path) -> Vec<u8> {
-    let mut bytes = fs::read(dir.join("data.mdb")).unwrap();
-    let pages = bytes
-        .chunks(PAGE_BYTES)
-        .rposition(|page| page != &[0; PAGE_BYTES][..page.len()]);
-    bytes.truncate(pages.map_or(0, |last| last + 1) * PAGE_BYTES);
-    bytes
 }
 
 /// An LMDB tree that records crash points for each transaction.
@@ -81,25 +126,16 @@ impl Tree for CrashTree {
     }
 
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError> {
-        let before = Arc::new(read(&self.dir));
+        let mut durable = TreeFiles::read(&self.dir);
         self.tree.apply(rows)?;
-        let after = read(&self.dir);
-        // Only one of the two roots is written, and it is written last.
-        let mut pages = after.clone();
-        pages[..2 * PAGE_BYTES].copy_from_slice(&before[..2 * PAGE_BYTES]);
-        let pages = Arc::new(pages);
-        self.moments.tree(TreeState {
-            bytes: Arc::clone(&before),
-            coming: Some(Arc::clone(&pages)),
-        });
-        self.moments.tree(TreeState {
-            bytes: pages,
-            coming: None,
-        });
-        self.moments.tree(TreeState {
-            bytes: Arc::new(after),
-            coming: None,
-        });
+        for coming in durable.stages_to(TreeFiles::read(&self.dir)) {
+            self.moments.tree(TreeState {
+                durable,
+                coming: coming.clone(),
+            });
+            durable = coming;
+        }
+        self.moments.tree(TreeState::synced(durable));
         Ok(())
     }
 

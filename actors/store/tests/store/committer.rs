@@ -198,17 +198,22 @@ fn a_batch_after_a_refused_one_is_refused_and_the_next_fence_is_accepted() {
 #[test]
 fn a_store_that_refused_a_batch_begins_a_new_epoch_even_if_it_was_closed_cleanly() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Arc::new(open(dir.path(), 1));
+    let options = LmdbOptions {
+        map_size: 4 << 20,
+        fresh_epoch: Epoch(1),
+    };
+    let store = Arc::new(NodeStore::open(dir.path(), &options, JOURNAL).unwrap());
     with_committer(
         &store,
         |_| (),
         async |committer| {
             let (sender, mut answers) = TestSender::new(&committer);
-            let mut miscounted = put(1);
-            if let Write::PutItem { delta, .. } = &mut miscounted {
-                delta.counters.entries = -1;
-            }
-            sender.send_writes(partition().shard(), FENCE, 1, vec![miscounted]);
+            let larger_than_the_map = Write::PutControl {
+                key: "key".into(),
+                value: vec![0; options.map_size].into(),
+                grows: true,
+            };
+            sender.send_writes(partition().shard(), FENCE, 1, vec![larger_than_the_map]);
             assert!(answers.next().await.unwrap().1.is_err());
         },
     );

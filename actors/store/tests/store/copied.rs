@@ -93,10 +93,7 @@ fn a_copy_that_was_cut_short_is_never_taken_for_a_store() {
         "{cut_short:?}"
     );
     let refused = open(&copy, 2).unwrap_err();
-    assert!(
-        matches!(refused, OpenError::Corrupt { row: "format", .. }),
-        "{refused}"
-    );
+    assert!(matches!(refused, OpenError::Unfinished { .. }), "{refused}");
 
     // The copy ended before it created the folder of the files.
     std::fs::remove_dir_all(copy.join("store/db")).unwrap();

@@ -23,6 +23,13 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
+/// Copies the pages and their checksums, but not the marker of a clean close.
+fn copy_tree(from: &Path, to: &Path) {
+    for name in ["data.mdb", "data.sums"] {
+        fs::copy(from.join(name), to.join(name)).unwrap();
+    }
+}
+
 #[test]
 fn a_new_folder_begins_the_fresh_epoch_and_clean_closes_keep_it() {
     let dir = tempfile::tempdir().unwrap();
@@ -44,12 +51,10 @@ fn after_an_unclean_close_a_new_epoch_begins() {
 fn an_older_image_that_is_copied_back_begins_a_new_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let backup = tempfile::tempdir().unwrap();
-    let data = dir.path().join("data.mdb");
-    let image = backup.path().join("data.mdb");
     session(dir.path(), 1);
-    fs::copy(&data, &image).unwrap();
+    copy_tree(dir.path(), backup.path());
     session(dir.path(), 2);
-    fs::copy(&image, &data).unwrap();
+    copy_tree(backup.path(), dir.path());
     assert_eq!(session(dir.path(), 3), Epoch(3));
 }
 
@@ -57,12 +62,10 @@ fn an_older_image_that_is_copied_back_begins_a_new_epoch() {
 fn an_image_that_is_copied_back_after_a_crash_begins_a_new_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let backup = tempfile::tempdir().unwrap();
-    let data = dir.path().join("data.mdb");
-    let image = backup.path().join("data.mdb");
     session(dir.path(), 1);
-    fs::copy(&data, &image).unwrap();
+    copy_tree(dir.path(), backup.path());
     drop(open(dir.path(), 2));
-    fs::copy(&image, &data).unwrap();
+    copy_tree(backup.path(), dir.path());
     assert_eq!(session(dir.path(), 3), Epoch(3));
 }
 

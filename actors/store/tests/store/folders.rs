@@ -1,7 +1,6 @@
 //! The folder of a node's store.
 
 use std::fs;
-use troupe_store::integrity::lost_files::FileLoss;
 use troupe_store::lmdb::{LmdbTree, OpenError};
 use troupe_test_kit::model::{Model, commit, open_journalled as open, options};
 
@@ -21,13 +20,7 @@ fn a_file_that_is_no_store_is_refused() {
     fs::write(dir.path().join("data.mdb"), vec![b'x'; 40_000]).unwrap();
     let refused = LmdbTree::open(dir.path(), &options(1));
     assert!(
-        matches!(
-            refused,
-            Err(OpenError::Lost {
-                loss: FileLoss::Damaged,
-                ..
-            })
-        ),
+        matches!(refused, Err(OpenError::Unusable { .. })),
         "{refused:?}"
     );
 }

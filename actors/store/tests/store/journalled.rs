@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use troupe_causality::Item;
 use troupe_store::journal::{JournalError, JournalHeader};
 use troupe_store::journalled::{CheckpointStep, Durability, JournalledStore, NodeStore};
-use troupe_store::lmdb::OpenError;
+use troupe_store::lmdb::{OpenError, Unusable};
 use troupe_store::tree::{SpaceNeed, Tree};
 use troupe_store::{Epoch, Snapshot, Store};
 use troupe_test_kit::model::{
@@ -220,8 +220,11 @@ fn a_checkpoint_reports_each_step_and_then_idles() {
 
 fn refusal(dir: &Path) -> JournalError {
     match NodeStore::open(dir, &options(2), JOURNAL) {
-        Err(OpenError::Journal { path, source }) => {
-            assert_eq!(path, dir.join("journal"));
+        Err(OpenError::Unusable {
+            dir: named,
+            cause: Unusable::Journal(source),
+        }) => {
+            assert_eq!(named, dir);
             source
         }
         other => panic!("{other:?}"),
@@ -236,7 +239,7 @@ fn a_missing_or_empty_journal_is_refused_and_not_recreated() {
     let journal = dir.path().join("journal");
     let kept = dir.path().join("kept");
     fs::rename(&journal, &kept).unwrap();
-    assert!(matches!(refusal(dir.path()), JournalError::Io(_)));
+    assert!(matches!(refusal(dir.path()), JournalError::Lost { .. }));
     assert!(!journal.exists());
     fs::write(&journal, b"").unwrap();
     assert!(matches!(refusal(dir.path()), JournalError::Foreign));
@@ -289,7 +292,7 @@ fn a_tree_or_a_journal_of_another_time_is_refused() {
     let store = open_journalled(dir.path(), 1);
     write_groups(&store, &mut model, 0..3);
     drop(store);
-    for name in ["data.mdb", "journal"] {
+    for name in ["data.mdb", "data.sums", "journal"] {
         fs::copy(dir.path().join(name), image.path().join(name)).unwrap();
     }
     let store = open_journalled(dir.path(), 1);
@@ -310,7 +313,9 @@ fn a_tree_or_a_journal_of_another_time_is_refused() {
         write_groups(&store, &mut model, 10 + round * 20..30 + round * 20);
     }
     drop(store);
-    fs::copy(image.path().join("data.mdb"), dir.path().join("data.mdb")).unwrap();
+    for name in ["data.mdb", "data.sums"] {
+        fs::copy(image.path().join(name), dir.path().join(name)).unwrap();
+    }
     let text = refusal(dir.path()).to_string();
     assert!(text.contains("record 1 should begin"), "{text}");
 }

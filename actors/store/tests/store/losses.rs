@@ -85,9 +85,9 @@ fn a_node_whose_whole_store_is_gone_is_refused_until_its_folder_is_removed() {
     drop(NodeStore::open_in(home.path(), &OPTIONS).unwrap());
 }
 
-/// LMDB maps such a file, and the process dies by SIGBUS at the first page that is missing.
+/// A process that touched a missing page through the memory map would die of SIGBUS.
 #[test]
-fn a_store_file_that_was_cut_short_is_refused_before_it_is_mapped() {
+fn a_store_file_that_was_cut_short_is_refused_before_a_missing_page_is_touched() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 1);
     let mut model = Model::default();
@@ -113,21 +113,12 @@ fn a_store_file_that_was_cut_short_is_refused_before_it_is_mapped() {
     ] {
         truncate(&data, bytes);
         let error = LmdbTree::open(dir.path(), &options(2)).unwrap_err();
-        let OpenError::Lost {
-            loss:
-                FileLoss::Short {
-                    bytes: found,
-                    needed_bytes: needed,
-                },
-            ..
-        } = error
-        else {
-            panic!("{bytes}: {error}")
-        };
-        assert_eq!(found, bytes);
         assert!(
-            needed == needed_bytes || bytes <= 4096,
-            "{needed} instead of {needed_bytes}"
+            matches!(
+                error,
+                OpenError::Damaged { .. } | OpenError::Unusable { .. }
+            ),
+            "{bytes}: {error}"
         );
         assert_eq!(fs::metadata(&data).unwrap().len(), bytes, "left as it was");
         fs::write(&data, &whole).unwrap();
@@ -143,12 +134,10 @@ fn an_interrupted_first_start_is_resumed() {
     let folder = home.path().join("store/db");
     fs::remove_dir_all(&folder).unwrap();
     fs::create_dir(&folder).unwrap();
-    for name in ["in-use", "lock.mdb", "data.mdb"] {
-        fs::write(folder.join(name), b"").unwrap();
-        drop(NodeStore::open_in(home.path(), &OPTIONS).unwrap());
-        fs::remove_file(home.path().join("has-store")).unwrap();
-        for made in ["data.mdb", "reserve"] {
-            fs::remove_file(folder.join(made)).unwrap();
-        }
-    }
+    fs::write(folder.join("in-use"), b"").unwrap();
+    drop(NodeStore::open_in(home.path(), &OPTIONS).unwrap());
+
+    // The store is complete, but its start was killed before it wrote `has-store`.
+    fs::remove_file(home.path().join("has-store")).unwrap();
+    drop(NodeStore::open_in(home.path(), &OPTIONS).unwrap());
 }

@@ -1,0 +1,431 @@
+//! The file `data.sums`, which has a checksum for each page of `data.mdb`.
+//!
+//! ```text
+//! byte 0     header   "troupe checksums" ‖ meta[112] ‖ digest u64 ‖ (length u8 ‖ row)[4] ‖ zeros ‖ CRC32C u32     512 bytes
+//! byte 4096  sectors  checksum u32 [127] ‖ CRC32C u32 of the sector's number u64 and the checksums          512 bytes each
+//! ```
+//!
+//! Integers are little-endian. The header names the *sealed* commit: the newest LMDB commit whose
+//! checksums are durable. Each later commit overwrites only the checksums of pages that the sealed
+//! commit does not use, and a disk writes a sector atomically, so a crash never invalidates the
+//! checksums of the sealed commit.
+//!
+//! The file has its own checksums, so that damage to this file is not mistaken for damage to the
+//! pages. The digest covers the checksums of all live pages, and so also reveals a sector that is
+//! intact but out of date.
+
+use super::page::{HEIGHT_MAX, Link, Meta, PAGE_SIZES, TreeId};
+use crate::keys::environment::{APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY};
+use crate::rows::Keyspace;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// The file's name beside `data.mdb`.
+pub(crate) const NAME: &str = "data.sums";
+
+/// The rows of [`Keyspace::Environment`] that the header repeats. A salvage cannot replay the
+/// journal without them.
+pub(super) const COPIED_KEYS: [&[u8]; 4] = [FORMAT_KEY, JOURNAL_KEY, OPENING_KEY, APPLIED_KEY];
+
+const MAGIC: &[u8; 16] = b"troupe checksums";
+const SECTOR_BYTES: usize = 512;
+const SECTOR_CHECKSUMS: usize = SECTOR_BYTES / 4 - 1;
+
+/// The unit of writes. The kernel would have to read a block to write a part of it.
+const BLOCK_BYTES: usize = 4096;
+const BLOCK_SECTORS: usize = BLOCK_BYTES / SECTOR_BYTES;
+pub(super) const BLOCK_CHECKSUMS: u64 = (BLOCK_SECTORS * SECTOR_CHECKSUMS) as u64;
+
+/// The most blocks in one system call.
+const CALL_BLOCKS_MAX: usize = 64;
+
+const MAIN_TREE_NUMBER: u8 = 0xfe;
+
+/// The checksum of each page, by page number.
+///
+/// One table serves all snapshots, because a checksum changes only when LMDB reuses a page that no
+/// snapshot can reach.
+#[derive(Debug)]
+pub(super) struct ChecksumTable(Box<[AtomicU32]>);
+
+/// The tree and the height of a page, which are a part of its checksum.
+///
+/// A checksum is the CRC32C of the page XOR this tag. So a page cannot pass for a page of another
+/// kind, even if a client chose its bytes, and a salvage can identify a page whose parent is lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct PageTag(u16);
+
+/// The description of the sealed commit.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Header {
+    pub(super) meta: Meta,
+    /// The wrapping sum of [`digest_of`] over all live pages.
+    pub(super) digest: u64,
+    /// The values of [`COPIED_KEYS`]. A missing row is empty.
+    pub(super) copied_rows: [Vec<u8>; COPIED_KEYS.len()],
+}
+
+/// The file, open for writing.
+#[derive(Debug)]
+pub(super) struct ChecksumFile {
+    file: File,
+    /// The number of blocks of checksums that the file has space for.
+    blocks: u64,
+}
+
+/// The reason why the file was not read.
+#[derive(Debug)]
+pub(super) enum ReadError {
+    /// The file is missing or damaged. The text completes the sentence "`data.sums` …".
+    Damaged(String),
+    Io(io::Error),
+}
+
+impl ChecksumTable {
+    /// Returns a table of zeros with space for at least `pages` checksums.
+    pub(super) fn with_capacity(pages: u64) -> ChecksumTable {
+        ChecksumTable((0..pages).map(|_| AtomicU32::new(0)).collect())
+    }
+
+    /// Returns a copy with space for `pages` checksums.
+    pub(super) fn resized(&self, pages: u64) -> ChecksumTable {
+        ChecksumTable((0..pages).map(|page| self.get(page).into()).collect())
+    }
+
+    pub(super) fn capacity(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    /// Returns 0 for a page beyond the capacity.
+    pub(super) fn get(&self, page: u64) -> u32 {
+        let entry = self.0.get(page as usize);
+        entry.map_or(0, |entry| entry.load(Ordering::Relaxed))
+    }
+
+    /// `page` must be below the capacity. Publishing a commit makes the checksum visible to readers.
+    pub(super) fn set(&self, page: u64, checksum: u32) {
+        self.0[page as usize].store(checksum, Ordering::Relaxed);
+    }
+
+    /// Returns the tag with which `bytes` match the checksum of `page`, or `None` if the page is
+    /// damaged.
+    pub(super) fn identify(&self, page: u64, bytes: &[u8]) -> Option<PageTag> {
+        let tag = PageTag(u16::try_from(crc32c::crc32c(bytes) ^ self.get(page)).ok()?);
+        tag.link_to(page).map(|_| tag)
+    }
+}
+
+impl PageTag {
+    pub(super) fn of(link: Link) -> PageTag {
+        let tree = match link.tree {
+            TreeId::FreeList => 0,
+            TreeId::Main => MAIN_TREE_NUMBER,
+            TreeId::Rows(keyspace) => keyspace as u8,
+        };
+        PageTag(u16::from_be_bytes([tree, link.height]))
+    }
+
+    /// The inverse of [`PageTag::of`].
+    pub(super) fn link_to(self, page: u64) -> Option<Link> {
+        let [tree, height] = self.0.to_be_bytes();
+        let tree = match tree {
+            0 => TreeId::FreeList,
+            MAIN_TREE_NUMBER => TreeId::Main,
+            number => TreeId::Rows(Keyspace::of_number(number)?),
+        };
+        (height <= HEIGHT_MAX).then_some(Link { page, tree, height })
+    }
+
+    /// Computes the checksum of a page with this tag.
+    pub(super) fn checksum(self, bytes: &[u8]) -> u32 {
+        crc32c::crc32c(bytes) ^ u32::from(self.0)
+    }
+}
+
+/// Returns a page's share of [`Header::digest`]. This is the finaliser of SplitMix64 (Steele, Lea
+/// and Flood, 2014), so that differences in several pages do not cancel out.
+pub(super) fn digest_of(page: u64, checksum: u32) -> u64 {
+    let mut bits = page.rotate_left(32) ^ u64::from(checksum);
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
+}
+
+impl Header {
+    /// Returns the header's copy of a row of [`Keyspace::Environment`]: `None` if the key is not
+    /// one of [`COPIED_KEYS`], and `Some(None)` if the store has no such row.
+    pub(super) fn copied_row(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+        let row = &self.copied_rows[COPIED_KEYS.iter().position(|copied| *copied == key)?];
+        Some((!row.is_empty()).then_some(row))
+    }
+
+    fn encode(&self) -> [u8; SECTOR_BYTES] {
+        let mut bytes = [&MAGIC[..], &self.meta.0, &self.digest.to_le_bytes()].concat();
+        for row in &self.copied_rows {
+            // The store writes none of these rows with more than 28 bytes.
+            let row = &row[..row.len().min(64)];
+            bytes.push(row.len() as u8);
+            bytes.extend(row);
+        }
+
+        let mut sector = [0; SECTOR_BYTES];
+        sector[..bytes.len()].copy_from_slice(&bytes);
+        let checksum = crc32c::crc32c(&sector[..SECTOR_BYTES - 4]);
+        sector[SECTOR_BYTES - 4..].copy_from_slice(&checksum.to_le_bytes());
+        sector
+    }
+
+    fn decode(sector: &[u8; SECTOR_BYTES]) -> Option<Header> {
+        let (content, checksum) = sector.split_last_chunk()?;
+        if crc32c::crc32c(content) != u32::from_le_bytes(*checksum) {
+            return None;
+        }
+
+        let (meta, rest) = content.strip_prefix(MAGIC)?.split_first_chunk()?;
+        let (digest, mut rest) = rest.split_first_chunk()?;
+        let mut copied_rows = [const { Vec::new() }; COPIED_KEYS.len()];
+        for row in &mut copied_rows {
+            let length = *rest.split_off_first()?;
+            row.extend(rest.split_off(..usize::from(length))?);
+        }
+
+        let meta = Meta(*meta);
+        PAGE_SIZES.contains(&meta.page_bytes()).then_some(Header {
+            meta,
+            digest: u64::from_le_bytes(*digest),
+            copied_rows,
+        })
+    }
+}
+
+/// Reads and verifies the header of the file in `dir`.
+pub(super) fn read_header(dir: &Path) -> Result<Header, ReadError> {
+    let mut sector = [0; SECTOR_BYTES];
+    File::open(dir.join(NAME))?.read_exact_at(&mut sector, 0)?;
+    Header::decode(&sector).ok_or_else(|| ReadError::Damaged("has a damaged header".to_owned()))
+}
+
+/// Reads and verifies the checksums of the first `pages` pages from the file in `dir`.
+pub(super) fn read_table(dir: &Path, pages: u64) -> Result<ChecksumTable, ReadError> {
+    let file = File::open(dir.join(NAME))?;
+    let blocks = pages.div_ceil(BLOCK_CHECKSUMS);
+    if file.metadata()?.len() < offset_of(blocks) {
+        return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+    }
+
+    let table = ChecksumTable::with_capacity(blocks * BLOCK_CHECKSUMS);
+    let mut bytes = Vec::new();
+    for first in (0..blocks).step_by(CALL_BLOCKS_MAX) {
+        let count = CALL_BLOCKS_MAX.min((blocks - first) as usize);
+        bytes.resize(count * BLOCK_BYTES, 0);
+        file.read_exact_at(&mut bytes, offset_of(first))?;
+
+        let numbers = first * BLOCK_SECTORS as u64..;
+        for (number, sector) in numbers.zip(bytes.as_chunks::<SECTOR_BYTES>().0) {
+            let (checksums, own) = sector.split_at(SECTOR_BYTES - 4);
+            if own != sector_checksum(number, checksums) {
+                let at = offset_of(0) + number * SECTOR_BYTES as u64;
+                return Err(ReadError::Damaged(format!("is damaged at byte {at}")));
+            }
+            let page_numbers = number * SECTOR_CHECKSUMS as u64..;
+            for (page, checksum) in page_numbers.zip(checksums.as_chunks().0) {
+                table.set(page, u32::from_le_bytes(*checksum));
+            }
+        }
+    }
+    Ok(table)
+}
+
+impl From<io::Error> for ReadError {
+    fn from(error: io::Error) -> ReadError {
+        let fault = match error.kind() {
+            io::ErrorKind::NotFound => "is missing".to_owned(),
+            io::ErrorKind::UnexpectedEof => "was cut short".to_owned(),
+            _ if crate::platform::is_unreadable(&error) => format!("cannot be read: {error}"),
+            _ => return ReadError::Io(error),
+        };
+        ReadError::Damaged(fault)
+    }
+}
+
+impl ChecksumFile {
+    /// Opens the file in `dir`.
+    pub(super) fn open(dir: &Path) -> io::Result<ChecksumFile> {
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .open(dir.join(NAME))?;
+        let blocks = (file.metadata()?.len() / BLOCK_BYTES as u64).saturating_sub(1);
+        Ok(ChecksumFile { file, blocks })
+    }
+
+    /// Writes a complete file to `path`, durably.
+    pub(super) fn create(path: &Path, header: &Header, table: &ChecksumTable) -> io::Result<()> {
+        let file = ChecksumFile {
+            file: File::create(path)?,
+            blocks: 0,
+        };
+        file.write_blocks(table, 0..header.meta.pages().div_ceil(BLOCK_CHECKSUMS))?;
+        file.write_header(header)
+    }
+
+    /// Whether the file has space for the checksums of `pages` pages.
+    pub(super) fn covers(&self, pages: u64) -> bool {
+        pages <= self.blocks * BLOCK_CHECKSUMS
+    }
+
+    /// Extends the file to hold the checksums of `pages` pages, so that a later
+    /// [`ChecksumFile::seal`] needs no free space.
+    pub(super) fn extend_to(&mut self, table: &ChecksumTable, pages: u64) -> io::Result<()> {
+        let blocks = self.blocks.max(pages.div_ceil(BLOCK_CHECKSUMS));
+        self.write_blocks(table, self.blocks..blocks)?;
+        self.blocks = blocks;
+        Ok(())
+    }
+
+    /// Makes the checksums of the `changed` pages durable, and then the header.
+    pub(super) fn seal(
+        &mut self,
+        header: &Header,
+        table: &ChecksumTable,
+        changed: impl Iterator<Item = u64>,
+    ) -> io::Result<()> {
+        let blocks: BTreeSet<u64> = changed.map(|page| page / BLOCK_CHECKSUMS).collect();
+        self.write_blocks(table, blocks.iter().copied())?;
+        self.blocks = self.blocks.max(blocks.last().map_or(0, |last| last + 1));
+        self.file.sync_data()?;
+        self.write_header(header)
+    }
+
+    /// Writes the header, durably.
+    pub(super) fn write_header(&self, header: &Header) -> io::Result<()> {
+        self.file.write_all_at(&header.encode(), 0)?;
+        self.file.sync_data()
+    }
+
+    /// Compares the header and the checksums of `pages` with the copies in memory, and writes them
+    /// again where the file differs. Returns whether the file differed.
+    pub(super) fn restore(
+        &self,
+        header: &Header,
+        table: &ChecksumTable,
+        pages: std::ops::Range<u64>,
+    ) -> io::Result<bool> {
+        let mut was_damaged = false;
+        let mut restore = |expected: &[u8], at: u64| {
+            let mut found = vec![0; expected.len()];
+            if self.file.read_exact_at(&mut found, at).is_ok() && found == expected {
+                return Ok(());
+            }
+            was_damaged = true;
+            self.file.write_all_at(expected, at)
+        };
+
+        restore(&header.encode(), 0)?;
+        for block in pages.start / BLOCK_CHECKSUMS..pages.end.div_ceil(BLOCK_CHECKSUMS) {
+            restore(&encode_block(table, block), offset_of(block))?;
+        }
+        if was_damaged {
+            self.file.sync_data()?;
+        }
+        Ok(was_damaged)
+    }
+
+    /// Writes ascending blocks, and adjacent blocks in one call.
+    fn write_blocks(
+        &self,
+        table: &ChecksumTable,
+        blocks: impl Iterator<Item = u64>,
+    ) -> io::Result<()> {
+        let blocks: Vec<u64> = blocks.collect();
+        let runs = blocks.chunk_by(|block, next| block + 1 == *next);
+        for run in runs.flat_map(|run| run.chunks(CALL_BLOCKS_MAX)) {
+            let encoded: Vec<_> = run.iter().map(|at| encode_block(table, *at)).collect();
+            self.file
+                .write_all_at(encoded.as_flattened(), offset_of(run[0]))?;
+        }
+        Ok(())
+    }
+}
+
+fn offset_of(block: u64) -> u64 {
+    block.saturating_add(1).saturating_mul(BLOCK_BYTES as u64)
+}
+
+fn encode_block(table: &ChecksumTable, block: u64) -> [u8; BLOCK_BYTES] {
+    let mut bytes = [0; BLOCK_BYTES];
+    let numbers = block * BLOCK_SECTORS as u64..;
+    for (number, sector) in numbers.zip(bytes.as_chunks_mut::<SECTOR_BYTES>().0) {
+        let (checksums, own) = sector.split_at_mut(SECTOR_BYTES - 4);
+        let page_numbers = number * SECTOR_CHECKSUMS as u64..;
+        for (page, checksum) in page_numbers.zip(checksums.as_chunks_mut().0) {
+            *checksum = table.get(page).to_le_bytes();
+        }
+        own.copy_from_slice(&sector_checksum(number, checksums));
+    }
+    bytes
+}
+
+fn sector_checksum(number: u64, checksums: &[u8]) -> [u8; 4] {
+    crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), checksums).to_le_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sha2::{Digest, Sha256};
+
+    fn example() -> (tempfile::TempDir, Header, ChecksumTable) {
+        let header = Header {
+            meta: Meta::empty(4096).with_transaction(5),
+            digest: digest_of(2, 7),
+            copied_rows: [vec![0, 0, 0, 12], vec![], vec![1; 12], vec![2; 28]],
+        };
+        let table = ChecksumTable::with_capacity(BLOCK_CHECKSUMS);
+        let link = Link {
+            page: 1,
+            tree: TreeId::Rows(Keyspace::Names),
+            height: 2,
+        };
+        table.set(1, PageTag::of(link).checksum(b"a page"));
+        assert_eq!(table.identify(1, b"a page"), Some(PageTag::of(link)));
+        assert_eq!(table.identify(1, b"a pagd"), None);
+
+        let dir = tempfile::tempdir().unwrap();
+        ChecksumFile::create(&dir.path().join(NAME), &header, &table).unwrap();
+        (dir, header, table)
+    }
+
+    #[test]
+    fn the_bytes_of_the_file_never_change() {
+        let (dir, header, table) = example();
+        let bytes = std::fs::read(dir.path().join(NAME)).unwrap();
+        assert_eq!(hex::encode(&Sha256::digest(bytes)[..8]), "1a11d33d400a626d");
+        assert_eq!(read_header(dir.path()).unwrap(), header);
+        assert_eq!(read_table(dir.path(), 2).unwrap().get(1), table.get(1));
+    }
+
+    #[test]
+    fn damage_to_any_used_byte_is_noticed_and_can_be_undone_from_memory() {
+        let (dir, header, table) = example();
+        let file = ChecksumFile::open(dir.path()).unwrap();
+        let is_intact = || read_header(dir.path()).is_ok() && read_table(dir.path(), 2).is_ok();
+        let intact = std::fs::read(dir.path().join(NAME)).unwrap();
+
+        for at in (0..SECTOR_BYTES).chain(BLOCK_BYTES..2 * BLOCK_BYTES) {
+            let write = |byte| file.file.write_all_at(&[byte], at as u64).unwrap();
+            write(intact[at] ^ 1);
+            assert!(!is_intact(), "byte {at}");
+            if at % 509 == 0 {
+                assert!(file.restore(&header, &table, 0..2).unwrap());
+                assert!(is_intact(), "byte {at}");
+            }
+            write(intact[at]);
+        }
+        assert!(!file.restore(&header, &table, 0..2).unwrap());
+    }
+}

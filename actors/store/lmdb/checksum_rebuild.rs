@@ -1,0 +1,110 @@
+//! Computes a new `data.sums` from `data.mdb` as it is, on an operator's command.
+
+use super::checksum_file::{self, ChecksumFile, ChecksumTable, Header, PageTag};
+use super::commit_check::for_each_child;
+use super::environment::read_copied_rows;
+use super::error::{OpenError, Unusable};
+use super::page::{KeyBounds, Link, Page};
+use super::page_map::PageMap;
+use super::page_set::PageSet;
+use super::stored_files::{
+    check_stored_format, digest_of_live, read_keyspace_trees, read_live_pages, read_unverified_meta,
+};
+use super::{damage_record, data_file, replacement};
+use crate::Damage;
+use std::fs::{self, File};
+use std::path::Path;
+use troupe_base::whole_file::sync_dir;
+
+/// Gives a checksum to each well-formed page of the newest commit in `dir`, and makes the next
+/// opening salvage the store. The salvage drops the malformed pages, and checks the rows against
+/// their own checksums and the summary. The caller must hold the folder's lock.
+///
+/// # Errors
+/// [`OpenError::Unusable`] if the roots of the keyspaces cannot be found. Nothing is changed then.
+pub(crate) fn rebuild_checksums(dir: &Path) -> Result<(), OpenError> {
+    let io = |source| OpenError::io(dir, source);
+    let unusable = |damage| OpenError::unusable(dir, Unusable::Structure(damage));
+    replacement::finish(dir).map_err(io)?;
+    let data = File::open(dir.join(data_file::NAME)).map_err(io)?;
+    check_stored_format(dir)?;
+
+    // A commit leaves few pages unwritten, so a much larger count is damage.
+    let file_bytes = data.metadata().map_err(io)?.len();
+    let meta = read_unverified_meta(&data)
+        .map_err(io)?
+        .filter(|meta| meta.transaction() > 0)
+        .filter(|meta| meta.pages() <= 2 * file_bytes / meta.page_bytes() as u64)
+        .ok_or_else(|| unusable(Damage::new("`data.mdb` has no usable meta page")))?;
+    let map = PageMap::new(&data, meta.page_bytes(), meta.pages(), None).map_err(io)?;
+    let trees = read_keyspace_trees(map.pages(), &meta).map_err(unusable)?;
+
+    let mut rebuild = Rebuild {
+        map: &map,
+        table: ChecksumTable::with_capacity(map.count()),
+        visited: PageSet::default(),
+    };
+    for tree in [meta.main_tree(), meta.free_list()].iter().chain(&trees) {
+        if let Some(root) = tree.root {
+            rebuild.visit(root, KeyBounds::default());
+        }
+    }
+
+    let live = read_live_pages(map.pages(), &meta).unwrap_or_default();
+    let header = Header {
+        meta,
+        digest: digest_of_live(&live, &rebuild.table),
+        copied_rows: read_copied_rows(map.pages(), &trees).map_err(unusable)?,
+    };
+
+    let reason = Damage::new("its checksums were rebuilt, so its rows must be checked");
+    let staged = dir.join(checksum_file::NAME).with_extension("new");
+    damage_record::write(dir, &reason)
+        .and_then(|()| ChecksumFile::create(&staged, &header, &rebuild.table))
+        .and_then(|()| fs::rename(&staged, dir.join(checksum_file::NAME)))
+        .and_then(|()| sync_dir(dir))
+        .map_err(io)
+}
+
+struct Rebuild<'m> {
+    map: &'m PageMap,
+    table: ChecksumTable,
+    visited: PageSet,
+}
+
+impl<'m> Rebuild<'m> {
+    /// Computes the checksums of the pages under `link`. A malformed page keeps the checksum 0, so
+    /// the salvage finds it damaged.
+    fn visit(&mut self, link: Link, bounds: KeyBounds<'m>) {
+        if let Err(damage) = self.visit_if_well_formed(link, bounds) {
+            log::error!("{damage}");
+        }
+    }
+
+    fn visit_if_well_formed(&mut self, link: Link, bounds: KeyBounds<'m>) -> Result<(), Damage> {
+        let bytes = self.map.unverified_page(link)?;
+        if link.height == 0 {
+            let mut pages = link.allocated_pages(bytes)?;
+            return pages.try_for_each(|page| self.trust(Link { page, ..link }));
+        }
+
+        let page = Page::parse(bytes, link)?;
+        page.check_structure(bounds)?;
+        for_each_child(page, bounds, |_, _| Ok(()))?;
+        self.trust(link)?;
+        for_each_child(page, bounds, |child, bounds| {
+            self.visit(child, bounds);
+            Ok(())
+        })
+    }
+
+    fn trust(&mut self, link: Link) -> Result<(), Damage> {
+        let bytes = self.map.unverified_page(link)?;
+        if self.visited.contains(link.page) {
+            return Err(link.damage("is in use in two places"));
+        }
+        self.visited.insert(link.page);
+        self.table.set(link.page, PageTag::of(link).checksum(bytes));
+        Ok(())
+    }
+}

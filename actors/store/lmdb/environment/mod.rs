@@ -1,0 +1,580 @@
+//! An LMDB environment whose pages have checksums.
+//!
+//! A commit takes these steps, and counts only once it is *sealed* by the last two:
+//!
+//! 1. LMDB applies the changes. Each page is verified before LMDB reads it
+//!    ([`guarded_txn`](super::guarded_txn)).
+//! 2. LMDB writes and syncs its pages, and then its meta page.
+//! 3. The new trees are checked against the old ones, which also yields the checksums of the new
+//!    pages ([`commit_check`](super::commit_check)).
+//! 4. The checksums are written to `data.sums`, and synced.
+//! 5. The header of `data.sums` is written and synced. Readers then see the commit.
+//!
+//! LMDB keeps the pages of the previous commit intact. So after a crash before step 5, the next
+//! opening discards the unsealed commit, and the journal still has its rows.
+
+#[cfg(test)]
+mod tests;
+
+use super::checksum_file::{self, COPIED_KEYS, ChecksumFile, ChecksumTable, Header, digest_of};
+use super::commit_check::{CommitCheck, PageChanges};
+use super::cursor::Cursor;
+use super::data_file::{self, DataFile};
+use super::databases::{Databases, clear_stale_readers, open_environment};
+use super::error::OpenError;
+use super::guarded_txn::GuardedTxn;
+use super::page::{Link, META_PAGES, Meta, PAGE_SIZES, TreeId, TreeRecord};
+use super::page_map::{PageMap, Pages, RecentPages};
+use super::page_set::PageSet;
+use super::reserve::DiskReserve;
+use super::stored_files::{
+    KeyspaceTrees, PageState, StoredFiles, Verification, read_keyspace_trees, read_meta,
+    read_page_states,
+};
+use crate::rows::{Keyspace, RowChange};
+use crate::{Damage, platform};
+use arc_swap::ArcSwap;
+use heed::{Env, RoTxn, WithoutTls};
+use std::fmt;
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use troupe_base::limits::CHECKSUM_FILE_HEADROOM_PAGES;
+use troupe_base::{lock, whole_file};
+
+/// An open environment. One thread writes at a time, while any number read.
+#[derive(Debug)]
+pub(super) struct Environment {
+    sealed: ArcSwap<SealedCommit>,
+    writer: Mutex<Writer>,
+    env: Env<WithoutTls>,
+    tables: Databases,
+    /// For reads that must not go through a memory map.
+    data: File,
+    file: DataFile,
+    reserve: DiskReserve,
+    map_bytes: u64,
+    dir: PathBuf,
+}
+
+/// The trees as of one sealed commit. Its pages stay unchanged for as long as it exists.
+pub(super) struct SealedCommit {
+    pub(super) map: PageMap,
+    header: Header,
+    trees: KeyspaceTrees,
+    /// Keeps LMDB from reusing the pages. The mutex only makes the commit `Sync`.
+    _pin: Mutex<RoTxn<'static, WithoutTls>>,
+}
+
+#[derive(Debug)]
+struct Writer {
+    checksums: ChecksumFile,
+    /// The pages that the sealed commit uses.
+    live: PageSet,
+    /// Set if LMDB has made a commit that could not be sealed. A further commit would overwrite
+    /// the sealed commit's meta page.
+    is_ahead: bool,
+}
+
+/// The reason why a commit has failed. No reader sees any of its changes.
+#[derive(Debug)]
+pub(super) enum WriteError {
+    /// The environment has reached its size limit. It remains usable.
+    MapFull,
+    /// The disk is full. The environment remains usable.
+    DiskFull,
+    /// A page has failed its verification.
+    Damaged(Damage),
+    /// An operation on a file has failed, and the environment must be reopened.
+    Failed(heed::Error),
+}
+
+impl Environment {
+    /// Creates an environment without rows in `dir`, which no other process may use. Its pages have
+    /// `page_bytes`, or else the size of the system's pages.
+    pub(super) fn create(
+        dir: &Path,
+        map_size: usize,
+        page_bytes: Option<usize>,
+    ) -> Result<Environment, OpenError> {
+        let [smallest, .., largest] = PAGE_SIZES;
+        let page_bytes = page_bytes.unwrap_or_else(|| page_size::get().clamp(smallest, largest));
+        let header = Header {
+            meta: Meta::empty(page_bytes),
+            digest: 0,
+            copied_rows: Default::default(),
+        };
+
+        let mut meta_pages = vec![0; META_PAGES as usize * page_bytes];
+        for (number, page) in (0..).zip(meta_pages.chunks_mut(page_bytes)) {
+            page[..Meta::PAGE_PREFIX_BYTES].copy_from_slice(&header.meta.encode_page(number));
+        }
+        let write_files = || {
+            fs::create_dir_all(dir)?;
+            whole_file::write(&dir.join(data_file::NAME), &meta_pages)?;
+            let table = ChecksumTable::with_capacity(0);
+            ChecksumFile::create(&dir.join(checksum_file::NAME), &header, &table)
+        };
+        write_files().map_err(|source| OpenError::io(dir, source))?;
+
+        let files = StoredFiles::read(dir, Verification::Roots)?;
+        Environment::open(dir, files, map_size)
+    }
+
+    /// Opens the environment whose `files` were read from `dir`, and discards an unsealed commit.
+    ///
+    /// # Errors
+    /// [`OpenError::Damaged`] if `files` have any damage.
+    pub(super) fn open(
+        dir: &Path,
+        files: StoredFiles,
+        map_size: usize,
+    ) -> Result<Environment, OpenError> {
+        let StoredFiles {
+            header,
+            map,
+            trees,
+            live,
+            damage,
+            ..
+        } = files;
+        if let Some(damage) = damage {
+            return Err(OpenError::damaged(dir, damage));
+        }
+
+        let io = |source| OpenError::io(dir, source);
+        let reserve = DiskReserve::find(dir).map_err(io)?;
+        let checksums = ChecksumFile::open(dir).map_err(io)?;
+        let return_to_sealed = || return_to_sealed_commit(dir, &checksums, &header);
+        let data = reserve.release_if_needed(return_to_sealed).map_err(io)?;
+
+        let lmdb = |source| OpenError::lmdb(dir, source);
+        let env = open_environment(dir, map_size)?;
+        clear_stale_readers(&env, dir);
+        let pin = env.clone().static_read_txn().map_err(lmdb)?;
+        if pin.id() as u64 != header.meta.transaction() {
+            // LMDB keeps the id of the discarded commit while another process has its lock file.
+            return Err(OpenError::InUse { dir: dir.into() });
+        }
+
+        let is_new = header.meta.transaction() == 0;
+        let environment = Environment {
+            sealed: ArcSwap::from_pointee(SealedCommit {
+                map,
+                header,
+                trees,
+                _pin: Mutex::new(pin),
+            }),
+            writer: Mutex::new(Writer {
+                checksums,
+                live: live.unwrap_or_default(),
+                is_ahead: false,
+            }),
+            tables: Databases::open(&env).map_err(lmdb)?,
+            map_bytes: env.info().map_size as u64,
+            env,
+            data,
+            file: DataFile::open(dir).map_err(io)?,
+            reserve,
+            dir: dir.to_path_buf(),
+        };
+        if is_new {
+            let sealed = environment.seal(&mut lock(&environment.writer), &[]);
+            sealed.map_err(|error| error.at(dir))?;
+        }
+        Ok(environment)
+    }
+
+    /// Returns the newest sealed commit. Drop it soon, because it keeps pages from being reused.
+    pub(super) fn sealed(&self) -> Arc<SealedCommit> {
+        self.sealed.load_full()
+    }
+
+    /// The size limit of `data.mdb`, in bytes.
+    pub(super) fn map_bytes(&self) -> u64 {
+        self.map_bytes
+    }
+
+    pub(super) fn file(&self) -> &DataFile {
+        &self.file
+    }
+
+    pub(super) fn reserve(&self) -> &DiskReserve {
+        &self.reserve
+    }
+
+    /// Runs `work` while no commit is in progress.
+    pub(super) fn without_commits<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _writer = lock(&self.writer);
+        work()
+    }
+
+    /// Makes one durable commit. `write` must apply exactly `changes`, but may do so in any way.
+    pub(super) fn commit(
+        &self,
+        changes: &[RowChange<'_>],
+        write: impl FnOnce(&mut GuardedTxn<'_, '_>) -> Result<(), WriteError>,
+    ) -> Result<(), WriteError> {
+        let mut writer = lock(&self.writer);
+        if writer.is_ahead {
+            return Err(io::Error::other("an earlier commit has failed").into());
+        }
+        let before = self.sealed();
+        self.extend_checksum_file(&mut writer, &before)?;
+        self.verify_own_trees(&before)?;
+
+        let mut txn = self.env.write_txn()?;
+        if txn.id() as u64 != before.header.meta.transaction() + 1 {
+            return Err(Damage::new("`lock.mdb` has a wrong transaction id").into());
+        }
+        let recent = RecentPages::default();
+        let pages = before.map.pages_with(&recent);
+        write(&mut GuardedTxn::new(&mut txn, &self.tables, &before, pages))?;
+        txn.commit()
+            .map_err(|error| self.classify_failed_commit(error))?;
+
+        self.seal(&mut writer, changes)
+    }
+
+    /// Verifies the live pages among `pages`, with system calls. Also compares their checksums in
+    /// `data.sums` with those in memory, and restores them if they differ.
+    pub(super) fn verify_pages(&self, pages: Range<u64>) -> Result<(), WriteError> {
+        let writer = lock(&self.writer);
+        let sealed = self.sealed();
+        let pages = pages.start..pages.end.min(sealed.pages());
+        if pages.start < META_PAGES {
+            self.verify_meta_page(&sealed)?;
+        }
+
+        let mut live = pages.clone().filter(|page| writer.live.contains(*page));
+        if let Some(first) = live.next() {
+            let used = first..live.next_back().unwrap_or(first) + 1;
+            let states = read_page_states(&self.data, &sealed.map, used.clone())?;
+            for (page, state) in used.zip(states) {
+                let fault = match state {
+                    PageState::Mismatching => "fails its checksum",
+                    PageState::Unreadable => "cannot be read from the disk",
+                    PageState::Intact(_) => continue,
+                };
+                if writer.live.contains(page) {
+                    return Err(Damage::new(format!("page {page} of `data.mdb` {fault}")).into());
+                }
+            }
+        }
+        Ok(self.restore_checksums(&writer, pages)?)
+    }
+
+    /// Restores all of `data.sums` from memory where it is damaged. Call it before a close, because
+    /// the next opening has only the file.
+    pub(super) fn restore_checksum_file(&self) -> io::Result<()> {
+        self.restore_checksums(&lock(&self.writer), 0..self.sealed().pages())
+    }
+
+    /// Releases the snapshots of other processes that have died.
+    pub(super) fn clear_stale_readers(&self) {
+        clear_stale_readers(&self.env, &self.dir);
+    }
+
+    fn restore_checksums(&self, writer: &Writer, pages: Range<u64>) -> io::Result<()> {
+        // After a failed seal, the table in memory has checksums that the file rightly lacks.
+        if writer.is_ahead {
+            return Ok(());
+        }
+        let sealed = self.sealed();
+        let checksums = &writer.checksums;
+        if checksums.restore(&sealed.header, sealed.map.checksums(), pages)? {
+            log::error!(
+                "{}: `data.sums` was damaged, and is restored from memory: check the disk",
+                self.dir.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Keeps `data.sums` ahead of `data.mdb`. Once LMDB has committed, a full disk can no longer
+    /// refuse the commit, but only stop the store.
+    fn extend_checksum_file(
+        &self,
+        writer: &mut Writer,
+        before: &SealedCommit,
+    ) -> Result<(), WriteError> {
+        let pages = self.data.metadata()?.len() / before.map.page_bytes() as u64;
+        let checksums = &mut writer.checksums;
+        let wanted = pages + CHECKSUM_FILE_HEADROOM_PAGES;
+        match checksums.extend_to(before.map.checksums(), wanted) {
+            Err(error) if DiskReserve::is_lack_of_space(&error) => {
+                if checksums.covers(pages) {
+                    return Ok(());
+                }
+                self.reserve.release();
+                Err(WriteError::DiskFull)
+            }
+            result => Ok(result?),
+        }
+    }
+
+    /// Verifies what LMDB reads in every transaction: the meta page, the main tree and the free
+    /// list.
+    fn verify_own_trees(&self, sealed: &SealedCommit) -> Result<(), WriteError> {
+        self.verify_meta_page(sealed)?;
+        let pages = sealed.map.pages();
+        for tree in [TreeId::Main, TreeId::FreeList] {
+            for row in Cursor::all(pages, sealed.tree(tree).root) {
+                pages.value(&row?.value()?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn verify_meta_page(&self, sealed: &SealedCommit) -> Result<(), WriteError> {
+        let meta = sealed.header.meta;
+        let number = meta.transaction() % META_PAGES;
+        if read_meta(&self.data, meta.page_bytes(), number)? != Some(meta) {
+            return Err(Damage::new("a meta page of `data.mdb` has changed").into());
+        }
+        Ok(())
+    }
+
+    /// Checks the commit that LMDB has just made, stores its checksums, and publishes it.
+    fn seal(&self, writer: &mut Writer, changes: &[RowChange<'_>]) -> Result<(), WriteError> {
+        writer.is_ahead = true;
+        platform::flush_root(&self.env)?;
+        let before = self.sealed();
+        let pin = self.env.clone().static_read_txn()?;
+        let meta = self.read_committed_meta(&before, pin.id() as u64)?;
+
+        let map = before.map.grown_to(&self.data, meta.pages())?;
+        let (trees, changed) = check_commit(&before, &writer.live, &map, &meta, changes)?;
+        let header = Header {
+            meta,
+            digest: digest_after(before.header.digest, &changed, map.checksums()),
+            copied_rows: read_copied_rows(map.pages(), &trees)?,
+        };
+
+        // LMDB makes no commit for a transaction that changes nothing.
+        if header != before.header {
+            // The file needs valid sectors for appended pages that were never written, too.
+            let appended = before.pages()..meta.pages();
+            let pages = || changed.fresh.iter().copied().chain(appended.clone());
+            self.reserve
+                .release_if_needed(|| writer.checksums.seal(&header, map.checksums(), pages()))?;
+        }
+
+        for page in changed.replaced {
+            writer.live.remove(page);
+        }
+        for page in changed.fresh {
+            writer.live.insert(page);
+        }
+        self.sealed.store(Arc::new(SealedCommit {
+            map,
+            header,
+            trees,
+            _pin: Mutex::new(pin),
+        }));
+        writer.is_ahead = false;
+
+        // The free pages at the end need blocks on the disk too.
+        if let Err(error) = self.file.extend_to(self.sealed().file_bytes()) {
+            log::warn!(
+                "{}: the file cannot be made longer: {error}",
+                self.dir.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Reads the meta page that LMDB has written for `transaction`, and checks the fields that the
+    /// check of the trees does not cover.
+    fn read_committed_meta(
+        &self,
+        before: &SealedCommit,
+        transaction: u64,
+    ) -> Result<Meta, WriteError> {
+        let page_bytes = before.map.page_bytes();
+        let is_plausible = |meta: &Meta| {
+            meta.transaction() == transaction
+                && meta.page_bytes() == page_bytes
+                && (before.pages()..=self.map_bytes / page_bytes as u64).contains(&meta.pages())
+        };
+        let meta = read_meta(&self.data, page_bytes, transaction % META_PAGES)?;
+        meta.filter(is_plausible)
+            .ok_or_else(|| Damage::new("a commit has written a wrong meta page").into())
+    }
+
+    /// A full disk is survivable even during the sync: no meta page reaches the transaction's
+    /// pages, and every earlier transaction was synced before its meta page was written.
+    fn classify_failed_commit(&self, error: heed::Error) -> WriteError {
+        if !self.reserve.is_disk_full(&error) {
+            return error.into();
+        }
+        self.reserve.release();
+        // If writing the meta page failed, LMDB refuses all further write transactions.
+        match self.env.write_txn() {
+            Ok(_) => WriteError::DiskFull,
+            Err(error) => WriteError::Failed(error),
+        }
+    }
+}
+
+impl SealedCommit {
+    pub(super) fn tree(&self, tree: TreeId) -> TreeRecord {
+        match tree {
+            TreeId::FreeList => self.header.meta.free_list(),
+            TreeId::Main => self.header.meta.main_tree(),
+            TreeId::Rows(keyspace) => self.trees[keyspace.index()],
+        }
+    }
+
+    /// Returns the root of a keyspace, or `None` if the keyspace is empty.
+    pub(super) fn root(&self, keyspace: Keyspace) -> Option<Link> {
+        self.trees[keyspace.index()].root
+    }
+
+    /// The number of pages, used or free.
+    pub(super) fn pages(&self) -> u64 {
+        self.header.meta.pages()
+    }
+
+    /// The bytes of all pages, used or free.
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.pages() * self.map.page_bytes() as u64
+    }
+
+    /// The bytes of the pages in use.
+    pub(super) fn used_bytes(&self) -> u64 {
+        used_bytes(&self.header.meta, &self.trees)
+    }
+}
+
+impl fmt::Debug for SealedCommit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SealedCommit({})", self.header.meta.transaction())
+    }
+}
+
+impl WriteError {
+    /// Converts the error for a caller that opens or copies the environment in `dir`.
+    pub(super) fn at(self, dir: &Path) -> OpenError {
+        match self {
+            WriteError::MapFull => OpenError::lmdb(dir, heed::MdbError::MapFull.into()),
+            WriteError::DiskFull => OpenError::io(dir, rustix::io::Errno::NOSPC.into()),
+            WriteError::Damaged(damage) => OpenError::damaged(dir, damage),
+            WriteError::Failed(error) => OpenError::lmdb(dir, error),
+        }
+    }
+}
+
+impl From<Damage> for WriteError {
+    fn from(damage: Damage) -> WriteError {
+        WriteError::Damaged(damage)
+    }
+}
+
+impl From<io::Error> for WriteError {
+    fn from(error: io::Error) -> WriteError {
+        WriteError::Failed(error.into())
+    }
+}
+
+impl From<heed::Error> for WriteError {
+    fn from(error: heed::Error) -> WriteError {
+        use heed::MdbError::{Corrupted, CursorFull, MapFull, PageNotFound};
+        match error {
+            heed::Error::Mdb(MapFull) => WriteError::MapFull,
+            heed::Error::Mdb(Corrupted | PageNotFound | CursorFull) => {
+                Damage::new(format!("LMDB reports {error}")).into()
+            }
+            error => WriteError::Failed(error),
+        }
+    }
+}
+
+/// Returns the bytes of the pages that a commit uses.
+pub(super) fn used_bytes(meta: &Meta, trees: &KeyspaceTrees) -> u64 {
+    let own_trees = [meta.free_list(), meta.main_tree()];
+    let pages = trees.iter().chain(&own_trees).map(|tree| tree.pages);
+    let pages = pages.fold(META_PAGES, u64::saturating_add);
+    pages.saturating_mul(meta.page_bytes() as u64)
+}
+
+/// Reads the rows for [`Header::copied_rows`].
+pub(super) fn read_copied_rows(
+    pages: Pages<'_>,
+    trees: &KeyspaceTrees,
+) -> Result<[Vec<u8>; COPIED_KEYS.len()], Damage> {
+    let root = trees[Keyspace::Environment.index()].root;
+    let mut rows = <[Vec<u8>; COPIED_KEYS.len()]>::default();
+    for (row, key) in rows.iter_mut().zip(COPIED_KEYS) {
+        row.extend(pages.get(root, key)?.unwrap_or_default());
+    }
+    Ok(rows)
+}
+
+/// Makes the sealed commit the newest one that LMDB finds, durably. Returns the open `data.mdb`.
+fn return_to_sealed_commit(
+    dir: &Path,
+    checksums: &ChecksumFile,
+    header: &Header,
+) -> io::Result<File> {
+    // If the last process failed to sync the header, the header may be only in the page cache.
+    checksums.write_header(header)?;
+
+    // The other meta page may hold an unsealed commit, on the disk even if not in the page cache.
+    let data = File::options()
+        .read(true)
+        .write(true)
+        .open(dir.join(data_file::NAME))?;
+    let transaction = header.meta.transaction();
+    let number = (transaction + 1) % META_PAGES;
+    let older = header.meta.with_transaction(transaction.saturating_sub(1));
+    let offset = number * header.meta.page_bytes() as u64;
+    data.write_all_at(&older.encode_page(number), offset)?;
+    data.sync_data()?;
+    Ok(data)
+}
+
+/// Checks that the commit `meta` is the commit `before` with `changes` applied.
+fn check_commit(
+    before: &SealedCommit,
+    live: &PageSet,
+    map: &PageMap,
+    meta: &Meta,
+    changes: &[RowChange<'_>],
+) -> Result<(KeyspaceTrees, PageChanges), Damage> {
+    let old_meta = &before.header.meta;
+    let mut check = CommitCheck::new(map, live);
+    check.main_tree(old_meta.main_tree().root, meta.main_tree().root)?;
+    let trees = read_keyspace_trees(map.pages(), meta)?;
+
+    // The sort is stable, so the reversal keeps the last change of each row.
+    let mut changes: Vec<RowChange<'_>> = changes.to_vec();
+    changes.sort_by_key(|change| (change.keyspace, change.key));
+    changes.reverse();
+    changes.dedup_by_key(|change| (change.keyspace, change.key));
+    changes.reverse();
+
+    for keyspace in Keyspace::ALL {
+        let start = changes.partition_point(|change| change.keyspace < keyspace);
+        let end = changes.partition_point(|change| change.keyspace <= keyspace);
+        let new_root = trees[keyspace.index()].root;
+        check.keyspace(before.root(keyspace), new_root, &changes[start..end])?;
+    }
+
+    check.free_list(old_meta.free_list().root, meta.free_list().root)?;
+    Ok((trees, check.finish(old_meta.pages()..meta.pages())?))
+}
+
+fn digest_after(digest: u64, changed: &PageChanges, table: &ChecksumTable) -> u64 {
+    let share = |page: &u64| digest_of(*page, table.get(*page));
+    let kept = changed.replaced.iter().map(share);
+    let kept = kept.fold(digest, u64::wrapping_sub);
+    changed
+        .fresh
+        .iter()
+        .map(share)
+        .fold(kept, u64::wrapping_add)
+}

@@ -1,0 +1,153 @@
+//! Damage that strikes between the steps of a commit, where no test outside this module can reach.
+
+use super::*;
+use proptest::prelude::*;
+use proptest::sample::Index;
+use std::collections::BTreeMap;
+
+const PAGE_BYTES: usize = 4096;
+
+type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// Long keys, so that a few hundred rows make a tree of four levels.
+fn key(number: u16) -> Vec<u8> {
+    [&number.to_be_bytes()[..], &[b'k'; 600]].concat()
+}
+
+fn row_changes(changes: &Changes) -> Vec<RowChange<'_>> {
+    let changes = changes.iter().map(|(key, value)| RowChange {
+        keyspace: Keyspace::Items,
+        key,
+        value: value.as_deref(),
+    });
+    changes.collect()
+}
+
+fn commit(env: &Environment, changes: &Changes) -> Result<(), WriteError> {
+    let changes = row_changes(changes);
+    env.commit(&changes, |txn| {
+        changes.iter().try_for_each(|row| txn.apply(row))
+    })
+}
+
+/// Has LMDB commit `changes`, without the verification before or after.
+fn commit_unsealed(env: &Environment, changes: &Changes) {
+    let mut txn = env.env.write_txn().unwrap();
+    let table = env.tables.of(Keyspace::Items);
+    for (key, value) in changes {
+        match value {
+            Some(value) => table.put(&mut txn, key, value).unwrap(),
+            None => _ = table.delete(&mut txn, key).unwrap(),
+        }
+    }
+    txn.commit().unwrap();
+}
+
+fn filled(dir: &Path) -> (Environment, Rows) {
+    let env = Environment::create(dir, 64 << 20, Some(PAGE_BYTES)).unwrap();
+    let value = |number: u16| vec![number as u8; if number % 9 == 0 { 5000 } else { 50 }];
+    let rows: Rows = (0..150)
+        .map(|number| (key(2 * number), value(number)))
+        .collect();
+    let changes = rows
+        .iter()
+        .map(|(key, value)| (key.clone(), Some(value.clone())));
+    commit(&env, &changes.collect()).unwrap();
+    (env, rows)
+}
+
+/// Checks lookups and a scan.
+fn assert_has(env: &Environment, expected: &Rows) {
+    let sealed = env.sealed();
+    let pages = sealed.map.pages();
+    let root = sealed.root(Keyspace::Items);
+    for (key, value) in expected {
+        assert!(pages.get(root, key).unwrap() == Some(value));
+    }
+    let keys = Cursor::all(pages, root).map(|row| row.unwrap().key());
+    assert!(keys.eq(expected.keys()));
+}
+
+/// A run of deletions, which rebalances branches, and a few new rows.
+fn changes() -> impl Strategy<Value = Changes> {
+    let added = prop::collection::btree_map(0..300_u16, 0..6000_usize, 0..5);
+    (0..300_u16, 1..120_u16, added).prop_map(|(first, count, added)| {
+        let removed = (first..first + count).map(|number| (key(number), None));
+        let added = added
+            .into_iter()
+            .map(|(number, bytes)| (key(number), Some(vec![1; bytes])));
+        removed.chain(added).collect()
+    })
+}
+
+proptest! {
+    /// The kernel may evict a page that LMDB has written, and the disk may return other bytes.
+    #[test]
+    fn a_page_that_changes_before_it_gets_its_checksum_is_not_sealed(
+        changes in changes(), page: Index, byte: Index, bit in 0..8_u8, is_lost_write: bool,
+    ) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(data_file::NAME);
+        let (env, mut rows) = filled(dir.path());
+        let mut before = fs::read(&path).unwrap();
+        commit_unsealed(&env, &changes);
+
+        let after = fs::read(&path).unwrap();
+        before.resize(after.len(), 0);
+        let span = |page: usize| page * PAGE_BYTES..(page + 1) * PAGE_BYTES;
+        let is_written = |page: &usize| before[span(*page)] != after[span(*page)];
+        let written: Vec<usize> = (2..after.len() / PAGE_BYTES).filter(is_written).collect();
+        prop_assume!(!written.is_empty());
+
+        // Most bytes of a page are in keys or unused, so every other flip aims at its first bytes.
+        let page = *page.get(&written);
+        let mut damaged = after[span(page)].to_vec();
+        if is_lost_write {
+            damaged.copy_from_slice(&before[span(page)]);
+        } else {
+            damaged[byte.index(if bit % 2 == 0 { 32 } else { PAGE_BYTES })] ^= 1_u8 << bit;
+        }
+        env.data.write_all_at(&damaged, (page * PAGE_BYTES) as u64).unwrap();
+
+        let sealed = env.seal(&mut lock(&env.writer), &row_changes(&changes));
+        match sealed {
+            Ok(()) => changes.into_iter().for_each(|(key, value)| match value {
+                Some(value) => _ = rows.insert(key, value),
+                None => _ = rows.remove(&key),
+            }),
+            Err(error) => prop_assert!(matches!(error, WriteError::Damaged(_)), "{error:?}"),
+        }
+        assert_has(&env, &rows);
+
+        drop(env);
+        let files = StoredFiles::read(dir.path(), Verification::AllPages).unwrap();
+        assert_has(&Environment::open(dir.path(), files, 64 << 20).unwrap(), &rows);
+    }
+}
+
+/// LMDB would do each of these without an error if it read a damaged page.
+#[test]
+fn a_commit_that_differs_from_its_changes_is_not_sealed() {
+    let put = |number, byte| (key(number), Some(vec![byte]));
+    let wanted = Changes::from([put(1, 1), (key(200), None)]);
+    for made in [
+        Changes::from([put(1, 1)]),
+        Changes::from([(key(200), None)]),
+        Changes::from([put(1, 2), (key(200), None)]),
+        Changes::from([put(1, 1), put(3, 1), (key(200), None)]),
+        Changes::from([put(1, 1), put(298, 1), (key(200), None)]),
+        Changes::from([put(1, 1), (key(100), None), (key(200), None)]),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let (env, rows) = filled(dir.path());
+        commit_unsealed(&env, &made);
+        let sealed = env.seal(&mut lock(&env.writer), &row_changes(&wanted));
+        assert!(matches!(sealed, Err(WriteError::Damaged(_))), "{sealed:?}");
+        assert!(
+            commit(&env, &wanted).is_err(),
+            "the sealed meta page would be overwritten"
+        );
+        assert_has(&env, &rows);
+    }
+}

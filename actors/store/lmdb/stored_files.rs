@@ -1,0 +1,295 @@
+//! Reads the files of a closed environment without LMDB, and without changing them.
+//!
+//! This is the first step of both an opening and a salvage. LMDB gets to see the files only after
+//! the sealed commit's meta page, main tree and free list have been verified here.
+
+use super::checksum_file::{self, ChecksumTable, Header, PageTag, ReadError, digest_of};
+use super::cursor::Cursor;
+use super::data_file;
+use super::databases::name_of;
+use super::error::{OpenError, Unusable};
+use super::page::{META_PAGES, Meta, PAGE_SIZES, TreeId, TreeRecord, free_pages};
+use super::page_map::{PageMap, Pages};
+use super::page_set::PageSet;
+use crate::keys::environment::{self, FORMAT_KEY};
+use crate::rows::Keyspace;
+use crate::{Damage, platform};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use troupe_base::format::{FormatVersion, SUPPORTED};
+use troupe_base::limits::PAGE_CHECK_STEP_BYTES;
+
+/// The format version of an unfinished copy. Every version refuses it.
+pub(super) const UNFINISHED: FormatVersion = FormatVersion(0);
+
+/// The trees of the keyspaces, in the order of [`Keyspace::ALL`].
+pub(super) type KeyspaceTrees = [TreeRecord; Keyspace::ALL.len()];
+
+/// How much of `data.mdb` is verified.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Verification {
+    /// The meta page, the main tree and the free list.
+    Roots,
+    /// The whole file. It is read with system calls, so an unreadable sector is an error and not a
+    /// SIGBUS.
+    AllPages,
+}
+
+/// The sealed commit of an environment.
+pub(super) struct StoredFiles {
+    pub(super) header: Header,
+    pub(super) map: PageMap,
+    pub(super) trees: KeyspaceTrees,
+    /// The pages in use; `None` if the free list is damaged.
+    pub(super) live: Option<PageSet>,
+    /// With [`Verification::AllPages`], the tag of each page of the file; `None` for a page that
+    /// is damaged or was never written.
+    pub(super) tags: Vec<Option<PageTag>>,
+    /// The first damage that was found. LMDB must not open the files if there is any.
+    pub(super) damage: Option<Damage>,
+}
+
+/// What the disk has delivered for a page.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum PageState {
+    Intact(PageTag),
+    Mismatching,
+    Unreadable,
+}
+
+impl StoredFiles {
+    /// Reads the files in `dir`. The caller must hold the folder's lock, and have called
+    /// [`check_stored_format`].
+    ///
+    /// # Errors
+    /// [`OpenError::Unusable`] if the checksums or the main tree are damaged. Other damage is
+    /// returned in [`StoredFiles::damage`].
+    pub(super) fn read(dir: &Path, verification: Verification) -> Result<StoredFiles, OpenError> {
+        let io = |source| OpenError::io(dir, source);
+        let data = File::open(dir.join(data_file::NAME)).map_err(io)?;
+        let (header, table) = read_checksums(dir)?;
+        let meta = header.meta;
+        let mut damage = check_meta_pages(dir, &data, &meta)?;
+
+        let mut map =
+            PageMap::new(&data, meta.page_bytes(), meta.pages(), Some(table)).map_err(io)?;
+        let mut tags = Vec::new();
+        if verification == Verification::AllPages {
+            tags = identify_all_pages(&data, &mut map).map_err(io)?;
+        }
+
+        let trees = read_keyspace_trees(map.pages(), &meta);
+        let trees =
+            trees.map_err(|damage| OpenError::unusable(dir, Unusable::Structure(damage)))?;
+        let live = match read_live_pages(map.pages(), &meta) {
+            Ok(live) => Some(live),
+            Err(found) => {
+                damage.get_or_insert(found);
+                None
+            }
+        };
+
+        if let Some(live) = &live {
+            if digest_of_live(live, map.checksums()) != header.digest {
+                let fault = "has checksums that are out of date".to_owned();
+                return Err(OpenError::unusable(dir, Unusable::Checksums(fault)));
+            }
+            let is_lost = |page: &u64| {
+                *page >= map.count() || tags.get(*page as usize).is_some_and(Option::is_none)
+            };
+            let lost = live.iter().find(is_lost).map(|page| {
+                Damage::new(format!(
+                    "page {page} of `data.mdb` is missing, unreadable or fails its checksum"
+                ))
+            });
+            damage = damage.or(lost);
+        }
+
+        Ok(StoredFiles {
+            header,
+            map,
+            trees,
+            live,
+            tags,
+            damage,
+        })
+    }
+}
+
+/// Returns the value of [`Header::digest`] for these pages.
+pub(super) fn digest_of_live(live: &PageSet, table: &ChecksumTable) -> u64 {
+    let digests = live.iter().map(|page| digest_of(page, table.get(page)));
+    digests.fold(0, u64::wrapping_add)
+}
+
+/// Reads the trees of all keyspaces from the main tree. Only a new file, which has had no commit,
+/// may lack them.
+pub(super) fn read_keyspace_trees(pages: Pages<'_>, meta: &Meta) -> Result<KeyspaceTrees, Damage> {
+    let mut trees = KeyspaceTrees::default();
+    if meta.transaction() == 0 {
+        return Ok(trees);
+    }
+    for keyspace in Keyspace::ALL {
+        let tree = TreeId::Rows(keyspace);
+        let record = pages.get(meta.main_tree().root, name_of(keyspace).as_bytes())?;
+        let record = record.ok_or_else(|| Damage::new(format!("`data.mdb` has lost {tree}")))?;
+        trees[keyspace.index()] = TreeRecord::decode(tree, record);
+    }
+    Ok(trees)
+}
+
+/// Returns the pages that are not on the free list.
+pub(super) fn read_live_pages(pages: Pages<'_>, meta: &Meta) -> Result<PageSet, Damage> {
+    let mut live = PageSet::of(META_PAGES..meta.pages());
+    for row in Cursor::all(pages, meta.free_list().root) {
+        free_pages(pages.value(&row?.value()?)?).for_each(|page| live.remove(page));
+    }
+    Ok(live)
+}
+
+/// Reads the meta page `number`. Returns `None` if it is missing, unreadable or malformed.
+pub(super) fn read_meta(data: &File, page_bytes: usize, number: u64) -> io::Result<Option<Meta>> {
+    let mut page = [0; Meta::PAGE_PREFIX_BYTES];
+    match data.read_exact_at(&mut page, number * page_bytes as u64) {
+        Ok(()) => Ok(Meta::decode_page(&page)),
+        Err(error) if is_lost(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the newest meta page as LMDB would choose it, without any verification.
+pub(super) fn read_unverified_meta(data: &File) -> io::Result<Option<Meta>> {
+    let mut metas = Vec::new();
+    for page_bytes in PAGE_SIZES {
+        for number in 0..META_PAGES {
+            let meta = read_meta(data, page_bytes, number)?;
+            metas.extend(meta.filter(|meta| meta.page_bytes() == page_bytes));
+        }
+        // With a larger page size, the second meta page would be read from a client's value.
+        if !metas.is_empty() {
+            break;
+        }
+    }
+    Ok(metas.into_iter().max_by_key(Meta::transaction))
+}
+
+/// Reads `pages` with system calls, and compares them with their checksums.
+pub(super) fn read_page_states(
+    data: &File,
+    map: &PageMap,
+    pages: Range<u64>,
+) -> io::Result<Vec<PageState>> {
+    let page_bytes = map.page_bytes();
+    let mut bytes = vec![0; (pages.end - pages.start) as usize * page_bytes];
+    match data.read_exact_at(&mut bytes, pages.start * page_bytes as u64) {
+        Ok(()) => {
+            let state = |(page, bytes)| match map.checksums().identify(page, bytes) {
+                Some(tag) => PageState::Intact(tag),
+                None => PageState::Mismatching,
+            };
+            Ok(pages.zip(bytes.chunks(page_bytes)).map(state).collect())
+        }
+        Err(error) if !is_lost(&error) => Err(error),
+        Err(_) if bytes.len() == page_bytes => Ok(vec![PageState::Unreadable]),
+        Err(_) => {
+            let single = pages.map(|page| read_page_states(data, map, page..page + 1));
+            Ok(single.collect::<io::Result<Vec<_>>>()?.concat())
+        }
+    }
+}
+
+/// Refuses a store in `dir` that has a format version which this program cannot read. It changes no
+/// file. A store that is missing, or too damaged to tell its version, passes.
+pub(crate) fn check_stored_format(dir: &Path) -> Result<(), OpenError> {
+    // A store from before the checksums has its version only in `data.mdb`.
+    let read_unverified = || {
+        let data = File::open(dir.join(data_file::NAME)).ok()?;
+        let meta = read_unverified_meta(&data).ok()??;
+        let map = PageMap::new(&data, meta.page_bytes(), meta.pages(), None).ok()?;
+        let pages = map.pages();
+        let record = pages.get(meta.main_tree().root, environment::NAME.as_bytes());
+        let tree = TreeRecord::decode(TreeId::Rows(Keyspace::Environment), record.ok()??);
+        let row = pages.get(tree.root, FORMAT_KEY).ok()??;
+        environment::decode_format(row).map(|_| row.to_vec())
+    };
+    let row = match checksum_file::read_header(dir) {
+        Ok(header) => header.copied_row(FORMAT_KEY).flatten().map(<[u8]>::to_vec),
+        Err(_) => match read_unverified() {
+            None => return Ok(()),
+            row => row,
+        },
+    };
+
+    let dir = dir.to_path_buf();
+    match row.as_deref().and_then(environment::decode_format) {
+        None | Some(UNFINISHED) => Err(OpenError::Unfinished { dir }),
+        Some(found) if found < FormatVersion::FIRST => {
+            Err(OpenError::UnreleasedFormat { dir, found })
+        }
+        Some(found) if found < SUPPORTED.oldest => Err(OpenError::OlderFormat { dir, found }),
+        Some(found) if found > SUPPORTED.newest => Err(OpenError::NewerFormat { dir, found }),
+        Some(_) => Ok(()),
+    }
+}
+
+fn read_checksums(dir: &Path) -> Result<(Header, ChecksumTable), OpenError> {
+    let refusal = |error| match error {
+        ReadError::Io(source) => OpenError::io(dir, source),
+        ReadError::Damaged(fault) => OpenError::unusable(dir, Unusable::Checksums(fault)),
+    };
+    let header = checksum_file::read_header(dir).map_err(refusal)?;
+    let table = checksum_file::read_table(dir, header.meta.pages()).map_err(refusal)?;
+    Ok((header, table))
+}
+
+/// Compares the meta pages with the `sealed` commit. LMDB alternates between the two pages, so one
+/// of them must be the sealed commit, and the other one its predecessor or its successor.
+fn check_meta_pages(dir: &Path, data: &File, sealed: &Meta) -> Result<Option<Damage>, OpenError> {
+    let read = |transaction: u64| {
+        read_meta(data, sealed.page_bytes(), transaction % META_PAGES)
+            .map_err(|source| OpenError::io(dir, source))
+    };
+    let own = read(sealed.transaction())?;
+    if own == Some(*sealed) {
+        return Ok(None);
+    }
+
+    // If both pages are well formed and neither fits, the two files are of different ages.
+    let other = read(sealed.transaction() + 1)?;
+    let is_foreign = |meta: Meta| meta.transaction().abs_diff(sealed.transaction()) != 1;
+    if own.is_some() && other.is_some_and(is_foreign) {
+        let fault = "does not belong to this `data.mdb`".to_owned();
+        return Err(OpenError::unusable(dir, Unusable::Checksums(fault)));
+    }
+    Ok(Some(Damage::new("a meta page of `data.mdb` has changed")))
+}
+
+/// Returns the tag of each page of the file, and keeps `map` from touching unreadable pages.
+fn identify_all_pages(data: &File, map: &mut PageMap) -> io::Result<Vec<Option<PageTag>>> {
+    let step = PAGE_CHECK_STEP_BYTES / map.page_bytes();
+    let mut tags = Vec::new();
+    let mut unreadable = BTreeSet::new();
+    for first in (0..map.count()).step_by(step) {
+        let pages = first..map.count().min(first + step as u64);
+        for (page, state) in pages.clone().zip(read_page_states(data, map, pages)?) {
+            if state == PageState::Unreadable {
+                unreadable.insert(page);
+            }
+            tags.push(match state {
+                PageState::Intact(tag) => Some(tag),
+                PageState::Mismatching | PageState::Unreadable => None,
+            });
+        }
+    }
+    map.set_unreadable(unreadable);
+    Ok(tags)
+}
+
+/// Whether a read has failed because the file is too short or the disk cannot deliver the bytes.
+fn is_lost(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::UnexpectedEof || platform::is_unreadable(error)
+}

@@ -1,0 +1,296 @@
+//! The folders of a salvage, inside a node's folder `store`.
+//!
+//! ```text
+//! db/           the store
+//! salvaging/    the new store while it is written; removed after a crash
+//! salvaged/     the complete new store with its report; put in place after a crash
+//! damaged-N/    the files of the Nth damaged store, and `report.txt`
+//! ```
+//!
+//! Renaming `salvaging` to `salvaged` commits the salvage. Until then `db` keeps all its rows, so a
+//! crash or a full disk loses nothing.
+
+use super::{Losses, SalvageError, check_essential_rows};
+use crate::journal::JournalHeader;
+use crate::journal::disk::DiskFile;
+use crate::journalled::{StoreOptions, files_folder, marks, store_folder};
+use crate::lmdb::databases::lock_folder;
+use crate::lmdb::replacement::remove_folder;
+use crate::lmdb::{self, LmdbOptions, LmdbTree, OpenError, Remains, Unusable, reserve};
+use crate::{CommitError, Damage};
+use rustix::fs::statvfs;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use troupe_base::limits::{DAMAGED_STORES_MAX, SALVAGE_LOG_LINES_MAX};
+use troupe_base::whole_file::{self, sync_dir};
+
+const SALVAGING: &str = "salvaging";
+const SALVAGED: &str = "salvaged";
+const DAMAGED_PREFIX: &str = "damaged-";
+const REPORT: &str = "report.txt";
+
+/// The record of one salvage or replacement of the store.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SalvageReport {
+    /// The folder with the report and the damaged files.
+    pub dir: PathBuf,
+    /// What was damaged, and which ranges of keys were lost.
+    pub text: String,
+    /// Whether the folder still has the damaged files.
+    pub has_files: bool,
+}
+
+/// Keeps other processes from opening or salvaging the store while its folders are renamed.
+pub(crate) struct StoreLock(File);
+
+impl Drop for StoreLock {
+    fn drop(&mut self) {
+        // Closing the file would not release the lock while a forked child shares it.
+        let _ = self.0.unlock();
+    }
+}
+
+/// Returns the reports of the node whose folder is `home`, oldest first.
+///
+/// # Errors
+/// The I/O error.
+pub fn reports(home: &Path) -> io::Result<Vec<SalvageReport>> {
+    let report = |(_, dir): (u64, PathBuf)| {
+        let mut entries = fs::read_dir(&dir)?.flatten();
+        Ok(SalvageReport {
+            has_files: entries.any(|entry| entry.file_name() != REPORT),
+            text: fs::read_to_string(dir.join(REPORT)).unwrap_or_default(),
+            dir,
+        })
+    };
+    damaged_folders(home)?.into_iter().map(report).collect()
+}
+
+/// Deletes the files of all damaged stores, and keeps their reports. Call it only once the other
+/// replicas have supplied everything that was lost.
+///
+/// # Errors
+/// The I/O error. The call can be repeated.
+pub fn remove_damaged_files(home: &Path) -> io::Result<()> {
+    for (_, dir) in damaged_folders(home)? {
+        for entry in fs::read_dir(&dir)? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                fs::remove_dir_all(entry.path())?;
+            } else if entry.file_name() != REPORT {
+                fs::remove_file(entry.path())?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Computes new checksums from the pages of a stopped node as they are. Damage that has left a page
+/// well formed becomes undetectable, except in rows that have checksums of their own. The next
+/// opening salvages the store, which checks those rows.
+///
+/// # Errors
+/// [`OpenError`], for example if the node runs. The store is then unchanged.
+pub fn rebuild_checksums(home: &Path) -> Result<(), OpenError> {
+    let dir = files_folder(home);
+    let _store_lock = lock_store(home)?;
+    finish_interrupted(home)?;
+    crate::integrity::lost_files::check(home, &dir, true)?;
+    let _in_use = lock_folder(&dir)?;
+    lmdb::rebuild_checksums(&dir)
+}
+
+/// Locks the folder `store`. The lock of the files in `db` does not suffice, because a salvage
+/// renames that folder.
+pub(crate) fn lock_store(home: &Path) -> Result<StoreLock, OpenError> {
+    let dir = store_folder(home);
+    let folder = File::open(&dir).map_err(|source| OpenError::io(&dir, source))?;
+    match folder.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(OpenError::InUse { dir }),
+        // Some network file systems cannot lock a folder. The lock in `db` still applies there.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(StoreLock(folder)),
+    }
+}
+
+/// Discards an unfinished salvage, and puts a committed one in place.
+pub(crate) fn finish_interrupted(home: &Path) -> Result<(), OpenError> {
+    let store = store_folder(home);
+    let finished = remove_folder(&store.join(SALVAGING)).and_then(|()| install(home));
+    finished.map_err(|source| OpenError::io(&store, source))
+}
+
+/// Replaces the damaged store with a copy of its intact rows. `damage` is what was found first.
+pub(crate) fn salvage(
+    home: &Path,
+    options: &StoreOptions,
+    damage: &Damage,
+) -> Result<(), OpenError> {
+    let dir = files_folder(home);
+    log::error!(
+        "{}: the store is damaged, and is salvaged now, which reads and copies all of it: {damage}",
+        dir.display()
+    );
+    let _in_use = lock_folder(&dir)?;
+    let remains = Remains::survey(&dir)?;
+
+    let losses = stage(home, |staged| copy_store(&dir, &remains, staged, options))?;
+    let report = format!("The store was salvaged because it was damaged: {damage}.\n{losses}");
+    commit(home, &report)?;
+
+    for line in losses.to_string().lines().take(SALVAGE_LOG_LINES_MAX) {
+        log::warn!("salvage: {line}");
+    }
+    Ok(())
+}
+
+/// Replaces the store with an empty one, and keeps its files.
+pub(crate) fn replace_with_empty(
+    home: &Path,
+    options: &StoreOptions,
+    reason: &str,
+) -> Result<(), OpenError> {
+    let _in_use = lock_folder(&files_folder(home))?;
+    stage(home, |staged| create_tree(staged, options, None).map(drop))?;
+    let report = format!("The store was replaced with an empty one: {reason}\n");
+    commit(home, &report)
+}
+
+/// Has `write` create the new store in the folder [`SALVAGING`], which is removed if that fails.
+fn stage<T>(
+    home: &Path,
+    write: impl FnOnce(&Path) -> Result<T, SalvageError>,
+) -> Result<T, OpenError> {
+    let dir = files_folder(home);
+    let staged = store_folder(home).join(SALVAGING);
+    let kept = reports(home).map_err(|source| OpenError::io(home, source))?;
+    let kept = kept.iter().filter(|report| report.has_files).count();
+
+    let written = match kept {
+        DAMAGED_STORES_MAX.. => Err(SalvageError::Repeated(kept)),
+        _ => write(&staged),
+    };
+    written.map_err(|cause| {
+        // The next opening tries the removal again.
+        let _ = remove_folder(&staged);
+        match cause {
+            SalvageError::Essential(lost) => OpenError::unusable(&dir, Unusable::Structure(lost)),
+            SalvageError::Journal(source) => OpenError::journal(&dir, source),
+            cause => OpenError::NotSalvaged { dir, cause },
+        }
+    })
+}
+
+/// Copies the remains of the store in `dir` to a new store in `staged`.
+fn copy_store(
+    dir: &Path,
+    remains: &Remains,
+    staged: &Path,
+    options: &StoreOptions,
+) -> Result<Losses, SalvageError> {
+    check_essential_rows(remains.gaps())?;
+    let header = marks::journal_of(&remains)?;
+    let journal = header.map(|header| DiskFile::open_with(dir, header));
+    let journal = journal.transpose()?;
+
+    // The damaged store will delete no more items, so it needs no reserve.
+    let _ = fs::remove_file(dir.join(reserve::NAME));
+    let needed_bytes = remains.used_bytes() + header.map_or(0, |header| header.capacity);
+    let free_bytes = statvfs(dir).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    if free_bytes.is_ok_and(|free_bytes| free_bytes < needed_bytes) {
+        return Err(SalvageError::NoSpace { needed_bytes });
+    }
+
+    if let Some(header) = header {
+        create_journal(staged, header)?;
+    }
+    let tree = create_tree(staged, options, Some(remains.page_bytes()))?;
+    let copy = || super::copy(remains, remains.gaps(), journal.as_ref(), &tree);
+    copy().map_err(|error| match error {
+        // The estimate has left out the new store's reserve and its free pages.
+        SalvageError::Unwritten(CommitError::DiskFull) => SalvageError::NoSpace {
+            needed_bytes: 2 * needed_bytes,
+        },
+        error => error,
+    })
+}
+
+fn create_journal(staged: &Path, header: JournalHeader) -> Result<(), SalvageError> {
+    let created = fs::create_dir_all(staged).and_then(|()| DiskFile::create(staged, header));
+    let uncreated = |source| SalvageError::Uncreated(Box::new(OpenError::io(staged, source)));
+    created.map(drop).map_err(uncreated)
+}
+
+/// The tree is dropped without a clean close, so its next opening begins a new epoch.
+fn create_tree(
+    staged: &Path,
+    options: &StoreOptions,
+    page_bytes: Option<usize>,
+) -> Result<LmdbTree, SalvageError> {
+    let options = LmdbOptions {
+        map_size: options.map_size,
+        fresh_epoch: options.fresh_epoch,
+    };
+    LmdbTree::open_with_page_size(staged, &options, page_bytes)
+        .map_err(|error| SalvageError::Uncreated(Box::new(error)))
+}
+
+/// Commits the new store in [`SALVAGING`], and puts it in place.
+fn commit(home: &Path, report: &str) -> Result<(), OpenError> {
+    let store = store_folder(home);
+    let staged = store.join(SALVAGING);
+    whole_file::write(&staged.join(REPORT), report.as_bytes())
+        .and_then(|()| sync_dir(&staged))
+        .and_then(|()| fs::rename(&staged, store.join(SALVAGED)))
+        .and_then(|()| sync_dir(&store))
+        .and_then(|()| install(home))
+        .map_err(|source| OpenError::io(&store, source))
+}
+
+/// Moves the damaged store aside and the folder [`SALVAGED`] into its place, if that exists. It can
+/// be repeated after a crash at any step.
+fn install(home: &Path) -> io::Result<()> {
+    let store = store_folder(home);
+    let salvaged = store.join(SALVAGED);
+    let files = files_folder(home);
+    if !fs::exists(&salvaged)? {
+        return Ok(());
+    }
+
+    if fs::exists(&files)? {
+        if fs::exists(salvaged.join(REPORT))? {
+            fs::rename(salvaged.join(REPORT), files.join(REPORT))?;
+            sync_dir(&files)?;
+        }
+        let number = damaged_folders(home)?.last().map_or(0, |(last, _)| *last) + 1;
+        let kept = store.join(format!("{DAMAGED_PREFIX}{number}"));
+        fs::rename(&files, &kept)?;
+        sync_dir(&store)?;
+        log::warn!(
+            "the damaged files and a report are kept in {}",
+            kept.display()
+        );
+    }
+    fs::rename(&salvaged, &files)?;
+    sync_dir(&store)
+}
+
+/// Returns the folders `damaged-N` with their numbers, in ascending order.
+fn damaged_folders(home: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let entries = match fs::read_dir(store_folder(home)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut folders = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name();
+        let number = name
+            .to_str()
+            .and_then(|name| name.strip_prefix(DAMAGED_PREFIX));
+        let number = number.and_then(|number| number.parse::<u32>().ok());
+        folders.extend(number.map(|number| (u64::from(number), entry.path())));
+    }
+    folders.sort();
+    Ok(folders)
+}

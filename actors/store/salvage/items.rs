@@ -1,0 +1,132 @@
+//! Copies the intact items of a damaged store.
+//!
+//! Each item is written as if it were new, by the same code as in a commit. That code derives the
+//! index, the names, the schedule, the deleted runs and the summary, so none of them can contradict
+//! the items that have survived.
+
+use super::names::PartitionNames;
+use super::{Losses, SalvageError};
+use crate::group::CommitGroup;
+use crate::keys::items;
+use crate::rows::{Keyspace, OwnedRow, RowView};
+use crate::segments::SegmentDigests;
+use crate::tree::Tree;
+use crate::write_set::WriteSet;
+use crate::{CommitError, StoreError, Write, out_of_line};
+use std::ops::Bound;
+use troupe_base::ids::{Partition, SortKey};
+use troupe_base::limits::{CHECKPOINT_STEP_BYTES_MAX, SALVAGE_STEP_ITEMS_MAX};
+use troupe_causality::Item;
+
+/// Copies the items of `view` to `destination`, and returns the digests of the copied items.
+pub(super) fn copy(
+    view: &impl RowView,
+    names: &PartitionNames,
+    destination: &impl Tree,
+    losses: &mut Losses,
+) -> Result<SegmentDigests, SalvageError> {
+    let digests = SegmentDigests::default();
+    let mut low = Some(Bound::Unbounded);
+    while let Some(start) = low {
+        let mut batch = Batch::default();
+        low = batch.read(view, names, start, losses)?;
+        commit(&batch.writes, destination, &digests)?;
+    }
+    Ok(digests)
+}
+
+/// The items of one transaction.
+#[derive(Default)]
+struct Batch {
+    writes: Vec<Write>,
+    bytes: usize,
+}
+
+impl Batch {
+    /// Reads items from `low` on. Returns where the next batch begins, or `None` after the last
+    /// item.
+    fn read(
+        &mut self,
+        view: &impl RowView,
+        names: &PartitionNames,
+        low: Bound<Vec<u8>>,
+        losses: &mut Losses,
+    ) -> Result<Option<Bound<Vec<u8>>>, StoreError> {
+        let mut partition: Option<Partition> = None;
+        for row in view.range(Keyspace::Items, (low, Bound::Unbounded), false)? {
+            let (key, row) = row?;
+            let is_full = self.bytes >= CHECKPOINT_STEP_BYTES_MAX
+                || self.writes.len() >= SALVAGE_STEP_ITEMS_MAX;
+            if is_full {
+                return Ok(Some(Bound::Included(key.to_vec())));
+            }
+
+            let hash = items::hash_of(key);
+            if partition.as_ref().map(|partition| partition.hash) != hash {
+                partition = hash
+                    .map(|hash| names.get(view, hash))
+                    .transpose()?
+                    .flatten();
+            }
+            let write = partition.as_ref().map(|it| write_of(view, it, key, row));
+            match write.transpose()?.flatten() {
+                Some(write) => {
+                    self.bytes += write.bytes();
+                    self.writes.push(write);
+                }
+                None => losses.add_item(partition.as_ref(), key),
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Returns the write that adds an item, or `None` if its row or one of its values is damaged.
+fn write_of(
+    view: &impl RowView,
+    partition: &Partition,
+    key: &[u8],
+    row: &[u8],
+) -> Result<Option<Write>, StoreError> {
+    let decoded = items::decode(key, row).and_then(|(mut stored, references)| {
+        out_of_line::load_values(view, key, &mut stored.item, &references)?;
+        Ok(stored)
+    });
+    let stored = match decoded {
+        Ok(stored) => stored,
+        Err(StoreError::Corrupt { .. }) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+
+    let sort_key = items::sort_key(key).and_then(|text| SortKey::new(text).ok());
+    Ok(sort_key.map(|sort_key| {
+        let empty = Item::empty();
+        Write::put_item(
+            partition.clone(),
+            sort_key,
+            stored.changed,
+            &empty,
+            &stored.item,
+        )
+    }))
+}
+
+fn commit(
+    writes: &[Write],
+    destination: &impl Tree,
+    digests: &SegmentDigests,
+) -> Result<(), CommitError> {
+    let group = CommitGroup::of(&mut writes.iter())?;
+    let view = destination.view()?;
+    let rows = WriteSet::of(&group, &view, digests)?;
+    let summary = rows.summary().tree_rows(&view)?;
+    drop(view);
+
+    // The tree writes sorted rows fastest, and packs them best.
+    let mut changes: Vec<_> = rows.iter().collect();
+    changes.extend(summary.iter().map(OwnedRow::change));
+    changes.sort_by_key(|change| (change.keyspace, change.key));
+    destination.apply(&mut changes.into_iter())?;
+    digests.apply(rows.summary());
+    Ok(())
+}

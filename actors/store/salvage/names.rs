@@ -1,0 +1,129 @@
+//! Finds the bucket and the key of each partition of a damaged store.
+//!
+//! An item's row has only the hash of its partition. The name is stored twice, in different trees:
+//! by hash in `names`, and as a key of the index or of `unlisted`. The id of a bucket is also stored
+//! twice: in `buckets`, and in the keys of the summary.
+
+use super::Gap;
+use crate::StoreError;
+use crate::keys::buckets::{self, TAG_BYTES};
+use crate::keys::{names, partitions, summary};
+use crate::rows::{Keyspace, RowView};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey};
+
+pub(super) struct PartitionNames {
+    /// The ids of all buckets, by their tags.
+    buckets: BTreeMap<Vec<u8>, BucketId>,
+    /// The partitions whose rows in `names` are lost or damaged.
+    recovered: BTreeMap<PartitionHash, Partition>,
+}
+
+impl PartitionNames {
+    /// Reads the buckets. If rows of `names` are lost, it also reads the whole index.
+    pub(super) fn recover(view: &impl RowView, gaps: &[Gap]) -> Result<PartitionNames, StoreError> {
+        let mut found = PartitionNames {
+            buckets: read_buckets(view)?,
+            recovered: BTreeMap::new(),
+        };
+
+        let mut lost: Vec<Gap> = gaps.to_vec();
+        lost.retain(|gap| gap.keyspace == Keyspace::Names);
+        let all = || (Bound::Unbounded, Bound::Unbounded);
+        for row in view.range(Keyspace::Names, all(), false)? {
+            let (key, row) = row?;
+            if names::hash_of(key).is_none_or(|hash| found.decode(hash, row).is_none()) {
+                lost.push(Gap {
+                    keyspace: Keyspace::Names,
+                    low: key.to_vec(),
+                    high: Some([key, &[0]].concat()),
+                });
+            }
+        }
+        if lost.is_empty() {
+            return Ok(found);
+        }
+
+        let is_lost = |hash: PartitionHash| {
+            lost.iter()
+                .any(|gap| gap.contains(Keyspace::Names, &hash.0))
+        };
+        for keyspace in [Keyspace::Partitions, Keyspace::Unlisted] {
+            for row in view.range(keyspace, all(), false)? {
+                let partition = found.partition_in_index(row?.0);
+                if let Some(partition) = partition.filter(|partition| is_lost(partition.hash)) {
+                    found.recovered.insert(partition.hash, partition);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the partition with this hash, or `None` if both copies of its name are lost.
+    pub(super) fn get(
+        &self,
+        view: &impl RowView,
+        hash: PartitionHash,
+    ) -> Result<Option<Partition>, StoreError> {
+        if let Some(partition) = self.recovered.get(&hash) {
+            return Ok(Some(partition.clone()));
+        }
+        let row = view.row(Keyspace::Names, &hash.0)?;
+        Ok(row.and_then(|row| self.decode(hash, row)))
+    }
+
+    /// Returns the known partitions with hashes from `first` to `last`, by hash.
+    pub(super) fn between(
+        &self,
+        view: &impl RowView,
+        first: PartitionHash,
+        last: PartitionHash,
+    ) -> Result<BTreeMap<PartitionHash, Partition>, StoreError> {
+        let recovered = self.recovered.range(first..=last);
+        let mut found: BTreeMap<_, _> = recovered.map(|(hash, it)| (*hash, it.clone())).collect();
+
+        let bounds = (
+            Bound::Included(first.0.to_vec()),
+            Bound::Included(last.0.to_vec()),
+        );
+        for row in view.range(Keyspace::Names, bounds, false)? {
+            let (key, row) = row?;
+            let partition = names::hash_of(key).and_then(|hash| self.decode(hash, row));
+            found.extend(partition.map(|partition| (partition.hash, partition)));
+        }
+        Ok(found)
+    }
+
+    fn decode(&self, hash: PartitionHash, row: &[u8]) -> Option<Partition> {
+        let (tag, _, key) = names::split(hash, row)?;
+        let bucket = *self.buckets.get(tag)?;
+        Some(Partition { bucket, key, hash })
+    }
+
+    fn partition_in_index(&self, key: &[u8]) -> Option<Partition> {
+        let name = PartitionKey::new(partitions::partition_key(key)?).ok()?;
+        Some(Partition::new(*self.buckets.get(&key[..TAG_BYTES])?, name))
+    }
+}
+
+fn read_buckets(view: &impl RowView) -> Result<BTreeMap<Vec<u8>, BucketId>, StoreError> {
+    let mut ids = Vec::new();
+    let all = (Bound::Unbounded, Bound::Unbounded);
+    for row in view.range(Keyspace::Buckets, all, false)? {
+        let (tag, row) = row?;
+        ids.extend(buckets::decode(tag, row));
+    }
+    for row in view.range(
+        Keyspace::Environment,
+        summary::bounds(summary::TOTALS),
+        false,
+    )? {
+        let (key, row) = row?;
+        let id = summary::decode_total(key, row).map(|(id, _)| id);
+        // The totals of a bucket are adjacent.
+        ids.extend(id.filter(|id| ids.last() != Some(id)));
+    }
+    let with_tag = |id: BucketId| (buckets::tag(&id).to_vec(), id);
+    Ok(ids.into_iter().map(with_tag).collect())
+}

@@ -1,0 +1,239 @@
+//! Damage to whole files, and interrupted salvages.
+
+use crate::for_each_seed;
+use crate::salvages::{is_intact, open_repaired};
+use crate::workload::{Acknowledged, file, new_store, options};
+use std::fs;
+use std::path::Path;
+use tempfile::TempDir;
+use troupe_base::limits::{DAMAGED_STORES_MAX, UNCLEAN_STARTS_MAX};
+use troupe_store::Snapshot;
+use troupe_store::journalled::NodeStore;
+use troupe_store::lmdb::{OpenError, Unusable};
+use troupe_store::salvage::{SalvageError, rebuild_checksums, remove_damaged_files, reports};
+use troupe_test_kit::pages::{Fault, damage};
+use troupe_test_kit::random::Random;
+
+fn stopped_node(random: &mut Random) -> (TempDir, Acknowledged) {
+    let home = tempfile::tempdir().unwrap();
+    let store = new_store(home.path(), 4096);
+    let mut acknowledged = Acknowledged::default();
+    for _ in 0..3 {
+        assert!(acknowledged.write(&store, 100, random));
+        store.checkpoint().unwrap();
+    }
+    store.close_clean().unwrap();
+    (home, acknowledged)
+}
+
+fn damage_an_item(home: &Path, random: &mut Random) {
+    damage(
+        &file(home, "data.mdb"),
+        Fault::KeyBit,
+        Some("items"),
+        random,
+    );
+}
+
+#[track_caller]
+fn unusable(home: &Path) -> Unusable {
+    match NodeStore::open_in(home, &options(2)) {
+        Err(OpenError::Unusable { cause, .. }) => cause,
+        other => panic!("{:?}", other.map(drop)),
+    }
+}
+
+#[test]
+fn damaged_checksums_change_nothing_until_they_are_rebuilt() {
+    let mut turn = 0;
+    for_each_seed(7, |random| {
+        let (home, mut acknowledged) = stopped_node(random);
+        let home = home.path();
+        let path = file(home, "data.sums");
+        let older = fs::read(&path).unwrap();
+        let store = NodeStore::open_in(home, &options(2)).unwrap();
+        assert!(acknowledged.write(&store, 100, random));
+        store.close_clean().unwrap();
+        drop(store);
+
+        let mut bytes = fs::read(&path).unwrap();
+        turn += 1;
+        match turn % 7 {
+            0 => bytes[random.below(512)] ^= 1 << random.below(8),
+            1 => bytes[4096 + random.below(4096)] ^= 1 << random.below(8),
+            2 => bytes[4096..8192].fill(0),
+            3 => bytes.truncate(random.below(8192)),
+            4 => bytes = older,
+            // A write of the checksums is lost, but not the write of the header.
+            5 => bytes[4096..8192].copy_from_slice(&older[4096..8192]),
+            _ => bytes.clear(),
+        }
+        fs::write(&path, &bytes).unwrap();
+        if bytes.is_empty() {
+            fs::remove_file(&path).unwrap();
+        }
+
+        let data = fs::read(file(home, "data.mdb")).unwrap();
+        let advice = unusable(home).to_string();
+        assert!(advice.contains("troupe meta rebuild-checksums"), "{advice}");
+        assert!(fs::read(file(home, "data.mdb")).unwrap() == data);
+
+        rebuild_checksums(home).unwrap();
+        let missing = acknowledged.check_salvaged(&open_repaired(home).unwrap());
+        assert!(missing.marked_shards.is_empty(), "{missing:?}");
+    });
+}
+
+/// A rebuild trusts the pages, so only the checksums of the rows and the summary remain.
+#[test]
+fn a_rebuild_of_the_checksums_hides_no_damage_to_items() {
+    for_each_seed(10, |random| {
+        let (home, acknowledged) = stopped_node(random);
+        let home = home.path();
+        let fault = *random.pick(&Fault::ALL[..11]);
+        let injected = damage(&file(home, "data.mdb"), fault, Some("items"), random);
+        println!("{}", injected.description);
+        if injected.trees.iter().any(|tree| tree != "items") {
+            return;
+        }
+
+        fs::remove_file(file(home, "data.sums")).unwrap();
+        rebuild_checksums(home).unwrap();
+        acknowledged.check_salvaged_or_marked(&open_repaired(home).unwrap());
+    });
+}
+
+#[test]
+fn a_running_store_restores_its_damaged_checksums() {
+    let random = &mut Random::new(1);
+    let (home, acknowledged) = stopped_node(random);
+    let zero_checksums = || {
+        let path = file(home.path(), "data.sums");
+        fs::write(&path, vec![0; fs::read(&path).unwrap().len()]).unwrap();
+    };
+
+    let store = open_repaired(home.path()).unwrap();
+    zero_checksums();
+    assert!(is_intact(&store));
+    drop(store);
+
+    let store = open_repaired(home.path()).unwrap();
+    zero_checksums();
+    store.close_clean().unwrap();
+    drop(store);
+
+    assert_eq!(acknowledged.read(&open_repaired(home.path()).unwrap()), 0);
+    assert_eq!(reports(home.path()).unwrap(), []);
+}
+
+#[test]
+fn a_store_that_cannot_be_salvaged_is_replaced_only_on_request() {
+    let random = &mut Random::new(1);
+    let (home, _) = stopped_node(random);
+    let home = home.path();
+    fs::remove_file(file(home, "journal")).unwrap();
+    assert!(matches!(unusable(home), Unusable::Journal(_)));
+    let data = fs::read(file(home, "data.mdb")).unwrap();
+
+    NodeStore::replace_with_empty(home, &options(3), "the journal is missing").unwrap();
+    let store = NodeStore::open_in(home, &options(3)).unwrap();
+    assert_eq!(store.snapshot().unwrap().control(), Ok(Vec::new()));
+    assert_eq!(store.environment_number(), 3);
+
+    let report = reports(home).unwrap().remove(0);
+    assert!(report.has_files && report.text.contains("the journal is missing"));
+    assert!(fs::read(report.dir.join("data.mdb")).unwrap() == data);
+    remove_damaged_files(home).unwrap();
+    let kept = reports(home).unwrap().remove(0);
+    assert_eq!((kept.has_files, kept.text), (false, report.text));
+}
+
+#[test]
+fn a_salvage_that_is_killed_at_any_step_is_finished_by_the_next_opening() {
+    for step in 0..4 {
+        let random = &mut Random::new(1);
+        let (home, acknowledged) = stopped_node(random);
+        damage_an_item(home.path(), random);
+        let expected = acknowledged.check_salvaged(&open_repaired(home.path()).unwrap());
+
+        // Undo the last steps of that salvage.
+        let store = home.path().join("store");
+        let rename = |from: &str, to: &str| fs::rename(store.join(from), store.join(to)).unwrap();
+        let renames = [
+            ("db", "salvaged"),
+            ("damaged-1", "db"),
+            ("db/report.txt", "salvaged/report.txt"),
+            ("salvaged", "salvaging"),
+        ];
+        renames[..=step]
+            .iter()
+            .for_each(|(from, to)| rename(from, to));
+        if step == 3 {
+            fs::write(store.join("salvaging/data.mdb"), "half written").unwrap();
+        }
+
+        let missing = acknowledged.check_salvaged(&open_repaired(home.path()).unwrap());
+        assert!(!missing.items.is_empty() && missing.items == expected.items);
+        let [report] = &reports(home.path()).unwrap()[..] else {
+            panic!("step {step}");
+        };
+        assert!(report.text.contains("partition"), "{}", report.text);
+        assert_eq!(fs::read_dir(&store).unwrap().count(), 2);
+    }
+}
+
+#[test]
+fn a_salvage_that_runs_out_of_space_changes_nothing_and_can_be_repeated() {
+    let random = &mut Random::new(1);
+    let (home, acknowledged) = stopped_node(random);
+    let home = home.path();
+    damage_an_item(home, random);
+    assert!(!is_intact(&NodeStore::open_in(home, &options(2)).unwrap()));
+    let data = fs::read(file(home, "data.mdb")).unwrap();
+
+    let mut too_small = options(3);
+    too_small.map_size = 128 << 10;
+    let error = NodeStore::open_in(home, &too_small).unwrap_err();
+    assert!(matches!(error, OpenError::NotSalvaged { .. }), "{error}");
+    assert!(fs::read(file(home, "data.mdb")).unwrap() == data);
+    assert_eq!(fs::read_dir(home.join("store")).unwrap().count(), 1);
+
+    acknowledged.check_salvaged(&open_repaired(home).unwrap());
+}
+
+#[test]
+fn a_disk_that_keeps_failing_is_not_filled_with_copies() {
+    let random = &mut Random::new(1);
+    let (home, acknowledged) = stopped_node(random);
+    let home = home.path();
+    for _ in 0..DAMAGED_STORES_MAX {
+        damage_an_item(home, random);
+        acknowledged.check_salvaged(&open_repaired(home).unwrap());
+    }
+
+    damage_an_item(home, random);
+    let error = open_repaired(home).unwrap_err();
+    let OpenError::NotSalvaged { cause, .. } = &error else {
+        panic!("{error}");
+    };
+    assert!(matches!(cause, SalvageError::Repeated(_)), "{error}");
+
+    remove_damaged_files(home).unwrap();
+    acknowledged.check_salvaged(&open_repaired(home).unwrap());
+}
+
+/// An unreadable sector ends the process with SIGBUS before it can record the damage.
+#[test]
+fn a_store_whose_process_keeps_crashing_verifies_all_pages_before_it_opens() {
+    let random = &mut Random::new(1);
+    let (home, acknowledged) = stopped_node(random);
+    let home = home.path();
+    damage_an_item(home, random);
+    for _ in 0..UNCLEAN_STARTS_MAX {
+        drop(NodeStore::open_in(home, &options(2)).unwrap());
+        assert_eq!(reports(home).unwrap(), []);
+    }
+
+    let store = NodeStore::open_in(home, &options(2)).unwrap();
+    assert!(!acknowledged.check_salvaged(&store).items.is_empty());
+}
