@@ -179,11 +179,12 @@ pub(super) fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// An error names the file, so that the operator can find a file with an unreadable sector.
 fn read(root: &Path, name: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(root.join(name))?
-        .take(OBJECT_BYTES_MAX)
-        .read_to_end(&mut bytes)?;
+    File::open(root.join(name))
+        .and_then(|file| file.take(OBJECT_BYTES_MAX).read_to_end(&mut bytes))
+        .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
     Ok(bytes)
 }
 
