@@ -82,7 +82,25 @@ pub enum BackupError {
          or by somebody else than this repository's cluster"
     )]
     NotAuthentic(String),
-    #[error("{source}. For --at, the nearest backups that do not need it are: {times}")]
+    #[error(
+        "{0}. To restore everything that is still readable, run the restore with --skip-damaged"
+    )]
+    Skippable(#[source] Box<BackupError>),
+    #[error(
+        "the object {0} is damaged or missing. Its backup cannot be read without it, and --skip-damaged has found no \
+         earlier backup to use instead"
+    )]
+    ContentsLost(String),
+    #[error(
+        "the object {object} is damaged or missing, so it is unknown which bucket of the backup was called `{name}`: \
+         give --bucket one of these instead: {names}"
+    )]
+    NamesLost {
+        object: String,
+        name: String,
+        names: String,
+    },
+    #[error("{source}. For --at, the nearest backups that do not need that object are: {times}")]
     Unrestorable {
         source: Box<BackupError>,
         times: String,
@@ -151,8 +169,26 @@ impl BackupError {
         match self {
             BackupError::Missing(name)
             | BackupError::Damaged(name)
-            | BackupError::NotAuthentic(name) => Some(name),
+            | BackupError::NotAuthentic(name)
+            | BackupError::ContentsLost(name)
+            | BackupError::NamesLost { object: name, .. } => Some(name),
+            BackupError::Skippable(source) => source.object(),
             _ => None,
+        }
+    }
+
+    /// Returns whether an object is damaged or missing. An object that is not authentic is not
+    /// damaged: its checksum is right, so the likely cause is a wrong key.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, BackupError::Missing(_) | BackupError::Damaged(_))
+    }
+
+    /// Adds the advice to use `--skip-damaged` if an object is damaged or missing.
+    pub(crate) fn with_advice_to_skip(self) -> BackupError {
+        if self.is_damage() {
+            BackupError::Skippable(Box::new(self))
+        } else {
+            self
         }
     }
 }

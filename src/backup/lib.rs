@@ -54,6 +54,7 @@ pub use repository::encryption::{PrivateKeys, Recipient};
 pub use repository::location::RepositoryLocation;
 pub use repository::{BackupSpan, Repository};
 pub use restore::{
-    PartitionFilter, Restore, RestoreOptions, RestoreReport, RestoreTime, RestoredBucket,
+    KeyBound, KeyGap, MissingExtent, MissingPart, PartitionFilter, Restore, RestoreOptions,
+    RestoreReport, RestoreTime, RestoredBucket,
 };
 pub use verify::{ObjectFault, Verification, verify};

@@ -86,7 +86,8 @@ pub(crate) const INHERITED_RUNS_MAX: usize = if cfg!(test) { 6 } else { 1000 };
 /// More count as damage.
 pub(crate) const CHANGE_OBJECTS_MAX: u64 = 1 << 24;
 
-/// Backups among which a node looks for the newest continuous one.
+/// Backups among which a node looks for the newest continuous one, and among which a restore looks
+/// for a substitute for a damaged manifest or catalog.
 pub(crate) const PREDECESSORS_MAX: usize = 100;
 
 /// How often a continuous backup writes a manifest although nothing has changed.

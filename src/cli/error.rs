@@ -12,7 +12,7 @@ use troupe_node::identity::IdentityError;
 use troupe_transport::PeerAddr;
 
 /// Why a command fails. Exit codes: 1 the node refused or failed, 2 the command or the
-/// configuration is wrong, 3 the node cannot be reached.
+/// configuration is wrong, 3 the node cannot be reached, 4 a restore has skipped damaged objects.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CliError {
     #[error(transparent)]
@@ -21,6 +21,10 @@ pub(super) enum CliError {
     Backup(#[from] BackupError),
     #[error("{0}")]
     BadBackups(&'static str),
+    #[error(
+        "the restore is incomplete, because objects of the backup are damaged or missing: the report lists what it lacks"
+    )]
+    IncompleteRestore,
     #[error(transparent)]
     Garage(#[from] GarageError),
     #[error("--garage-token-file: {0}")]
@@ -191,6 +195,7 @@ impl CliError {
             | CliError::NoSuchZone(_)
             | CliError::ReadFile { .. }
             | CliError::CorsFile { .. } => 2,
+            CliError::IncompleteRestore => 4,
             _ => 1,
         }
     }

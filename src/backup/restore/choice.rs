@@ -1,16 +1,43 @@
 //! Which backup a restore takes.
 
+use super::RestoreOptions;
+use super::damage::{MissingExtent, MissingPart, skip_if_damaged};
+use super::salvage::{backup_without_manifest, catalog_of_names};
 use crate::catalog::{BucketEntry, Catalog};
 use crate::error::BackupError;
 use crate::record::BackupTime;
 use crate::repository::Repository;
-use crate::repository::names::{Backup, Name};
+use crate::repository::names::{Backup, Manifest, Name};
 use crate::repository::order::PointInTime;
 use futures_util::TryStreamExt;
 
 const FROM_THE_FUTURE: &str = "The newest backup is dated in the future. If this cluster's clocks \
     are behind, set them. If they are right, run `troupe repair trust-clock` after the restore. \
     Until then, keys that are restored from another cluster accept no temporary credentials.";
+
+/// The backup that a restore reads.
+pub(super) struct Choice {
+    pub(super) backup: Backup,
+    /// The backup's catalog, narrowed to the buckets that are restored.
+    pub(super) catalog: Catalog,
+    /// The time of the backup that the options select. It differs from the time of `backup` if the
+    /// selected backup is unreadable, and `backup` is an earlier one that takes its place.
+    pub(super) selected_time: BackupTime,
+    /// Whether a newer backup of only some buckets was passed over.
+    pub(super) has_newer_buckets: bool,
+    /// The catalog, if it was skipped.
+    pub(super) missing_settings: Option<MissingPart>,
+    /// The last writes of all buckets, if a manifest or a whole backup was skipped.
+    pub(super) missing_writes: Option<MissingPart>,
+}
+
+/// The unreadable backups that a restore with `--skip-damaged` has passed over.
+#[derive(Default)]
+struct SkippedBackups {
+    /// The time of the newest one, and the error to report if no earlier backup can replace it.
+    newest: Option<(BackupTime, BackupError)>,
+    objects: Vec<Name>,
+}
 
 /// The place of `at` among the backups, and warnings about the clocks that have dated them.
 pub(super) async fn locate(
@@ -45,17 +72,23 @@ pub(super) async fn locate(
     Ok((PointInTime::among(&matches, at), warnings))
 }
 
-/// The newest backup up to `until` that has the `bucket`, or all buckets, and its catalog
-/// narrowed to that. A damaged backup is an error, and is never passed over for an older one.
+/// Returns the newest backup up to `until` that has the bucket of the `options`, or all buckets.
+///
+/// A damaged backup is an error, unless the options skip damage. An earlier backup is then used
+/// only if the items of the damaged one cannot be found, and the result reports the missing writes.
 pub(super) async fn choose(
     repository: &Repository,
-    bucket: Option<&str>,
+    options: &RestoreOptions,
     until: PointInTime,
     present: &Catalog,
     asked: BackupTime,
-) -> Result<(Backup, Catalog), BackupError> {
+) -> Result<Choice, BackupError> {
+    let bucket = options.bucket.as_deref();
+    let may_skip = options.skips_damaged;
     let mut manifests = repository.written_manifests(until);
     let mut passed = None;
+    let mut skipped = SkippedBackups::default();
+    let mut has_newer_buckets = false;
     while let Some(manifest) = manifests.try_next().await? {
         // Consecutive backups with the same catalog would be passed over for the same reason.
         let catalog_id = (manifest.run, manifest.contents);
@@ -64,59 +97,123 @@ pub(super) async fn choose(
         }
         passed = Some(catalog_id);
 
-        let contents = repository.contents(manifest).await?;
-        let mut catalog: Catalog = repository
-            .get(Name::Catalog(manifest.run, manifest.contents))
-            .await?;
+        let Some(contents) = skip_if_damaged(repository.contents(manifest).await, may_skip)? else {
+            let name = Name::Contents(manifest.run, manifest.contents);
+            skipped.add(manifest, name, BackupError::ContentsLost(name.to_string()));
+            continue;
+        };
+
+        let catalog_name = Name::Catalog(manifest.run, manifest.contents);
+        let catalog = skip_if_damaged(repository.get(catalog_name).await, may_skip)?;
+        let is_catalog_lost = catalog.is_none();
+        let mut catalog = match catalog {
+            Some(catalog) => catalog,
+            None => catalog_of_names(repository, manifest, &contents, present).await?,
+        };
         // A backup of some buckets also lists those whose items it lacks.
         catalog
             .buckets
             .retain(|entry| contents.is_whole || contents.buckets.contains_key(&entry.id));
-        let find = |name: &str| {
-            catalog
-                .named(name)
-                .or_else(|| catalog.bucket(present.named(name)?.id))
-        };
 
-        match bucket.map(|name| (name, find(name).map(|bucket| bucket.id))) {
-            Some((name, Some(id))) => {
-                catalog.narrow_to(&[id]);
-                // The name that the operator gave decides which bucket of the cluster is meant.
-                // So one that has lost its global names must not go by those of the backup.
-                if let Some(same) = present
-                    .named(name)
-                    .filter(|same| same.id == id && !same.may_be_unfinished())
-                {
-                    catalog.buckets[0].aliases.clone_from(&same.aliases);
-                }
-                catalog.buckets[0]
-                    .aliases
-                    .sort_by_key(|alias| alias != name);
+        let has_bucket = bucket.is_some_and(|name| narrow_to_bucket(&mut catalog, name, present));
+        match bucket {
+            _ if has_bucket => {}
+            // The backup may have the bucket under a name that is lost.
+            Some(name) if is_catalog_lost => {
+                let error = BackupError::NamesLost {
+                    object: catalog_name.to_string(),
+                    name: name.to_owned(),
+                    names: bucket_names(&catalog),
+                };
+                skipped.add(manifest, catalog_name, error);
+                continue;
             }
             // A backup of some buckets cannot restore the others.
-            _ if !contents.is_whole => continue,
-            Some((name, None)) => {
-                let names: Vec<String> = catalog.buckets.iter().map(BucketEntry::name).collect();
-                let names = if names.is_empty() {
-                    "none".to_owned()
-                } else {
-                    names.join(", ")
-                };
-                return Err(BackupError::NotInBackup {
+            _ if !contents.is_whole => {
+                has_newer_buckets = true;
+                continue;
+            }
+            Some(name) => {
+                return Err(skipped.error_or(BackupError::NotInBackup {
                     name: name.to_owned(),
                     time: manifest.time,
-                    names,
-                });
+                    names: bucket_names(&catalog),
+                }));
             }
             None => {}
         }
-        return Ok((repository.backup(manifest).await?, catalog));
+
+        let (backup, from) = match skip_if_damaged(repository.backup(manifest).await, may_skip)? {
+            Some(backup) => (backup, Some(manifest.complete_until)),
+            None => {
+                skipped.objects.push(Name::Manifest(manifest));
+                backup_without_manifest(repository, manifest, contents).await?
+            }
+        };
+        let to = skipped.newest.map_or(manifest.time, |(time, _)| time);
+        return Ok(Choice {
+            backup,
+            catalog,
+            selected_time: to,
+            has_newer_buckets,
+            missing_settings: is_catalog_lost
+                .then(|| MissingPart::new(None, MissingExtent::Settings, &[catalog_name])),
+            missing_writes: (!skipped.objects.is_empty()).then(|| {
+                MissingPart::new(None, MissingExtent::Writes { from, to }, &skipped.objects)
+            }),
+        });
     }
 
     let what = bucket.map_or("of the whole cluster".to_owned(), |name| {
         format!("of the bucket `{name}`")
     });
-    Err(BackupError::NoBackup { what, at: asked })
+    Err(skipped.error_or(BackupError::NoBackup { what, at: asked }))
+}
+
+impl SkippedBackups {
+    fn add(&mut self, manifest: Manifest, object: Name, error: BackupError) {
+        self.newest.get_or_insert((manifest.time, error));
+        self.objects.push(object);
+    }
+
+    /// Returns the error of the newest skipped backup, or `other` if none was skipped.
+    fn error_or(self, other: BackupError) -> BackupError {
+        self.newest.map_or(other, |(_, error)| error)
+    }
+}
+
+/// Narrows `catalog` to the bucket that has `name` in the catalog, or else in the `present`
+/// cluster. Returns false, and changes nothing, if the catalog has no such bucket.
+fn narrow_to_bucket(catalog: &mut Catalog, name: &str, present: &Catalog) -> bool {
+    let found = catalog
+        .named(name)
+        .or_else(|| catalog.bucket(present.named(name)?.id));
+    let Some(id) = found.map(|bucket| bucket.id) else {
+        return false;
+    };
+    catalog.narrow_to(&[id]);
+
+    // The name that the operator gave decides which bucket of the cluster is meant.
+    // So one that has lost its global names must not go by those of the backup.
+    if let Some(same) = present
+        .named(name)
+        .filter(|same| same.id == id && !same.may_be_unfinished())
+    {
+        catalog.buckets[0].aliases.clone_from(&same.aliases);
+    }
+    catalog.buckets[0]
+        .aliases
+        .sort_by_key(|alias| alias != name);
+    true
+}
+
+fn bucket_names(catalog: &Catalog) -> String {
+    let names: Vec<String> = catalog.buckets.iter().map(BucketEntry::name).collect();
+    if names.is_empty() {
+        "none".to_owned()
+    } else {
+        names.join(", ")
+    }
 }
 
 /// If `error` is about an object, adds the backups before and after `asked` that do not need it.

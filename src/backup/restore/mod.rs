@@ -5,12 +5,18 @@
 //! chunks of the baseline (sorted) ─────────────────────┐
 //! changes, and for `exact` the cluster's keys ─▶ sort ─┴─▶ merge ─▶ count ─▶ (confirmation) ─▶ write
 //! ```
+//!
+//! With [`RestoreOptions::skips_damaged`], the first pass also decides which objects are skipped.
+//! The module `damage` has the rules.
 
 mod choice;
+mod damage;
+mod salvage;
 mod sorter;
 mod source;
 mod target;
 
+pub use damage::{KeyBound, KeyGap, MissingExtent, MissingPart};
 pub use source::PartitionFilter;
 
 use super::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
@@ -22,19 +28,19 @@ use super::error::BackupError;
 use super::history;
 use super::limits::{DOWNLOADS_MAX, LISTED_ITEMS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
 use super::meter::Meter;
-use super::record::{BackupTime, Record, decode};
-use super::repository::names::{Backup, Manifest, Name, ObjectId};
+use super::record::{BackupTime, Record};
+use super::repository::names::{Backup, Manifest, Name};
 use super::repository::order::PointInTime;
 use super::repository::{Repository, intact};
-use choice::{choose, locate, with_nearest_times};
+use choice::{Choice, choose, locate, with_nearest_times};
+use damage::{skip_if_damaged, time_range};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use sorter::{Entry, Sorter};
-use source::Records;
+use source::{BucketObjects, ItemState, Records, SkippedChunks};
 use std::collections::BTreeSet;
 use std::future::ready;
-use std::pin::pin;
 use std::time::Duration;
 use target::{Target, TargetState};
 use troupe_base::ids::BucketId;
@@ -76,6 +82,9 @@ pub struct RestoreOptions {
     /// Whether keys and permissions return as the backup has them, although they were revoked
     /// later.
     pub revives_access: bool,
+    /// Whether to skip damaged and missing objects instead of failing. [`RestoreReport::missing`]
+    /// lists what they contained.
+    pub skips_damaged: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,6 +104,11 @@ pub struct RestoreReport {
     pub time: BackupTime,
     /// The time that was asked for, or else the cluster's time.
     pub asked: BackupTime,
+    /// The time with which `--at` repeats this restore. It differs from `time` if an earlier backup
+    /// takes the place of an unreadable one: a restore at `time` would not know that writes are
+    /// missing, and would overwrite them.
+    #[serde(skip)]
+    pub selected_time: BackupTime,
     pub buckets: Vec<RestoredBucket>,
     /// The ids of the access keys that are created.
     pub keys: Vec<String>,
@@ -102,15 +116,20 @@ pub struct RestoreReport {
     pub grants: Vec<String>,
     /// What the operator may not expect.
     pub warnings: Vec<String>,
+    /// The parts of the backup that are skipped. Empty if the restore is complete.
+    pub missing: Vec<MissingPart>,
 }
 
 #[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct RestoredBucket {
     /// Its name in the cluster.
     pub name: String,
     pub new: bool,
     #[serde(flatten)]
     pub items: RestoreCounts,
+    /// The number of added items that a missing write may have changed or deleted.
+    pub possibly_stale: u64,
     /// The first [`LISTED_ITEMS_MAX`] items that the plan would write.
     pub listed: Vec<ChangedItem>,
 }
@@ -144,7 +163,17 @@ pub struct Restore<'a> {
 struct Part {
     target: Target,
     mode: RestoreMode,
-    chunks: Vec<ObjectId>,
+    objects: BucketObjects,
+}
+
+/// The result of one pass over the items of a bucket.
+#[derive(Default)]
+struct Pass {
+    counts: RestoreCounts,
+    /// See [`RestoredBucket::possibly_stale`].
+    possibly_stale: u64,
+    listed: Vec<ChangedItem>,
+    skipped: Vec<SkippedChunks>,
 }
 
 impl<'a> Restore<'a> {
@@ -176,22 +205,25 @@ impl<'a> Restore<'a> {
             let (until, warnings) = locate(repository, at, now, newest_backup).await?;
 
             let planned = async {
-                let (backup, catalog) = choose(
-                    repository,
-                    options.bucket.as_deref(),
-                    until,
-                    &present,
-                    asked,
-                )
-                .await?;
+                let Choice {
+                    backup,
+                    catalog,
+                    selected_time,
+                    has_newer_buckets,
+                    missing_settings,
+                    missing_writes,
+                } = choose(repository, options, until, &present, asked).await?;
+                let lacks_last_writes = missing_writes.is_some();
                 let report = RestoreReport {
                     complete_until: backup.manifest.complete_until,
                     time: backup.manifest.time,
                     asked,
+                    selected_time,
                     buckets: Vec::new(),
                     keys: Vec::new(),
                     grants: Vec::new(),
                     warnings,
+                    missing: missing_settings.into_iter().chain(missing_writes).collect(),
                 };
                 let mut restore = Restore {
                     cluster,
@@ -214,10 +246,9 @@ impl<'a> Restore<'a> {
                     report,
                 };
 
-                restore.prepare(&backup, catalog).await?;
+                restore.prepare(&backup, catalog, lacks_last_writes).await?;
 
-                let newest = repository.newest(until).await?;
-                if options.bucket.is_none() && newest != Some(backup.manifest) {
+                if options.bucket.is_none() && has_newer_buckets {
                     restore.report.warnings.push(NEWER_BUCKETS.to_owned());
                 }
                 restore.warn_of_source(&backup).await?;
@@ -225,7 +256,12 @@ impl<'a> Restore<'a> {
             };
 
             match planned.await {
-                Err(error) => Err(with_nearest_times(repository, until, error).await),
+                Err(error) if options.skips_damaged => {
+                    Err(with_nearest_times(repository, until, error).await)
+                }
+                Err(error) => {
+                    Err(with_nearest_times(repository, until, error.with_advice_to_skip()).await)
+                }
                 planned => planned,
             }
         })
@@ -236,7 +272,8 @@ impl<'a> Restore<'a> {
         &self.report
     }
 
-    /// Carries out the restore. It compares each item again before it writes it.
+    /// Carries out the restore. It compares each item again before it writes it. It skips
+    /// exactly the objects that the plan has skipped, and fails on any other damaged object.
     ///
     /// # Errors
     /// [`BackupError`]. A part may be restored, and the same restore can be planned and applied
@@ -272,9 +309,11 @@ impl<'a> Restore<'a> {
 
             for (at, part) in self.parts.iter().enumerate() {
                 let id = part.target.open(self.cluster, &self.present).await?;
-                let (counts, _) = self.write(part, id, false).await?;
-                self.report.buckets[at].items = counts;
-                self.adopt_history(part, id, counts).await?;
+                let pass = self.write(part, id, false).await;
+                let pass = pass.map_err(BackupError::with_advice_to_skip)?;
+                self.report.buckets[at].items = pass.counts;
+                self.report.buckets[at].possibly_stale = pass.possibly_stale;
+                self.adopt_history(part, id, pass.counts).await?;
 
                 // A bucket that is in use keeps its permissions: one that was revoked must not
                 // return with the items.
@@ -305,7 +344,9 @@ impl<'a> Restore<'a> {
         id: BucketId,
         counts: RestoreCounts,
     ) -> Result<(), BackupError> {
-        let is_whole = self.options.partitions == PartitionFilter::All && counts.kept == 0;
+        let is_whole = self.options.partitions == PartitionFilter::All
+            && counts.kept == 0
+            && part.objects.is_complete();
         let Some(marker_keys) = self.marker_keys.clone().filter(|_| is_whole) else {
             return Ok(());
         };
@@ -324,7 +365,13 @@ impl<'a> Restore<'a> {
         self.cluster.ask(Request::SetOrigin(id, backup)).await
     }
 
-    async fn prepare(&mut self, backup: &Backup, mut catalog: Catalog) -> Result<(), BackupError> {
+    /// Completes the plan. If the backup `lacks_last_writes`, all of its items are possibly stale.
+    async fn prepare(
+        &mut self,
+        backup: &Backup,
+        mut catalog: Catalog,
+        lacks_last_writes: bool,
+    ) -> Result<(), BackupError> {
         let Restore {
             repository,
             options,
@@ -356,8 +403,19 @@ impl<'a> Restore<'a> {
                     ..
                 }
             );
-            let (chunks, all) = options.partitions.chunks(repository, scan.baseline).await?;
-            records = records.saturating_add(scan.items / all.max(1) as u64 * chunks.len() as u64);
+            let chunks = options.partitions.chunks(repository, scan.baseline).await;
+            let mut objects = match skip_if_damaged(chunks, options.skips_damaged)? {
+                Some((chunks, all)) => {
+                    let items = scan.items / all.max(1) as u64 * chunks.len() as u64;
+                    records = records.saturating_add(items);
+                    BucketObjects {
+                        chunks,
+                        ..BucketObjects::default()
+                    }
+                }
+                None => BucketObjects::without_baseline(scan.baseline),
+            };
+            objects.last_unknown_changes = lacks_last_writes.then_some(usize::MAX);
             self.parts.push(Part {
                 target,
                 mode: if is_private {
@@ -365,7 +423,7 @@ impl<'a> Restore<'a> {
                 } else {
                     options.mode
                 },
-                chunks,
+                objects,
             });
         }
         if options.bucket.is_none() {
@@ -395,9 +453,10 @@ impl<'a> Restore<'a> {
 
         // A dry run reads every object that the restore needs, and counts the changes.
         meter.begin("Comparing items", records);
-        for part in &self.parts {
+        for at in 0..self.parts.len() {
+            let part = &self.parts[at];
             // No bucket has the id zero.
-            let (items, listed) = self
+            let pass = self
                 .write(part, part.target.id().unwrap_or(BucketId([0; 32])), true)
                 .await?;
             let existing = part
@@ -405,13 +464,56 @@ impl<'a> Restore<'a> {
                 .id()
                 .and_then(|id| self.present.bucket(id))
                 .filter(|_| !part.target.is_new());
-            let name = existing.unwrap_or(&part.target.settings).name();
-            self.report.buckets.push(RestoredBucket {
-                name,
+            let bucket = RestoredBucket {
+                name: existing.unwrap_or(&part.target.settings).name(),
                 new: part.target.is_new(),
-                items,
-                listed,
-            });
+                items: pass.counts,
+                possibly_stale: pass.possibly_stale,
+                listed: pass.listed,
+            };
+            self.record_skipped(at, &bucket.name, pass.skipped, backup)
+                .await?;
+            self.report.buckets.push(bucket);
+        }
+        Ok(())
+    }
+
+    /// Records the `chunks` that the first pass has skipped in the part at index `at`, so that the
+    /// second pass skips them too. Adds all that the part lacks to the report, under `name`.
+    async fn record_skipped(
+        &mut self,
+        at: usize,
+        name: &str,
+        chunks: Vec<SkippedChunks>,
+        backup: &Backup,
+    ) -> Result<(), BackupError> {
+        let Part {
+            target, objects, ..
+        } = &mut self.parts[at];
+        for SkippedChunks { ids, gap } in chunks {
+            objects.skipped_chunks.extend(&ids);
+            if self.options.partitions.overlaps(&gap) {
+                let names: Vec<Name> = ids.into_iter().map(Name::Items).collect();
+                let missing = MissingPart::new(Some(name), MissingExtent::Items(gap), &names);
+                self.report.missing.push(missing);
+            }
+        }
+
+        let changes = &objects.skipped_changes;
+        if !changes.is_empty()
+            && let Some(bucket) = backup.bucket(target.settings.id)
+        {
+            let extent = time_range(self.repository, backup, bucket, changes).await?;
+            let missing = MissingPart::new(Some(name), extent, changes);
+            self.report.missing.push(missing);
+        }
+
+        // The leftovers may be the last copies of items whose objects were damaged in the meantime.
+        if matches!(target.state, TargetState::Unfinished { .. }) && !objects.is_complete() {
+            self.report.warnings.push(format!(
+                "Where the backup is unreadable, `{name}` keeps the items that an interrupted restore has written, \
+                 even if that restore was of another backup."
+            ));
         }
         Ok(())
     }
@@ -607,7 +709,9 @@ impl<'a> Restore<'a> {
         if self.repository.has(Name::Fork).await? {
             self.report.warnings.push(FORKED.to_owned());
         }
-        if !self.is_same_cluster && self.marker_keys.is_none() {
+        let is_settings = |missing: &MissingPart| matches!(missing.extent, MissingExtent::Settings);
+        let has_catalog = !self.report.missing.iter().any(is_settings);
+        if !self.is_same_cluster && has_catalog && self.marker_keys.is_none() {
             self.report.warnings.push(NO_MARKER_KEYS.to_owned());
         }
         if !self.is_same_cluster && self.options.bucket.is_some() {
@@ -778,7 +882,7 @@ impl<'a> Restore<'a> {
                             values: Vec::new(),
                             ..record
                         },
-                        overrides_baseline: false,
+                        change_position: None,
                     };
                     self.sorter
                         .push(part.target.settings.id, entry)
@@ -790,102 +894,132 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
+    /// Reads the changes of all parts into the sorter, and records the objects that are skipped.
     async fn sort_changes(&mut self, backup: &Backup) -> Result<(), BackupError> {
         let buckets: Vec<_> = self
             .parts
             .iter()
-            .filter_map(|part| backup.bucket(part.target.settings.id))
+            .enumerate()
+            .filter_map(|(at, part)| Some((at, backup.bucket(part.target.settings.id)?)))
             .collect();
         let repository = self.repository;
+        let may_skip = self.options.skips_damaged;
         self.meter.begin(
             "Reading changes",
-            buckets.iter().map(|bucket| bucket.change_count()).sum(),
+            buckets.iter().map(|(_, it)| it.change_count()).sum(),
         );
 
-        let names = buckets
-            .iter()
-            .flat_map(|bucket| bucket.changes().map(|name| (bucket.id, name)));
-        let download = async |(bucket, name)| {
-            repository
-                .content(name)
-                .await
-                .map(|content| (bucket, name, content))
+        let names = buckets.iter().flat_map(|(at, bucket)| {
+            let names = bucket.changes().enumerate();
+            names.map(|(position, name)| (*at, position, name))
+        });
+        let download = async |(at, position, name)| {
+            skip_if_damaged(repository.get::<Vec<Record>>(name).await, may_skip)
+                .map(|changes| (at, position, name, changes))
         };
-        let mut objects = stream::iter(names).map(download).buffered(DOWNLOADS_MAX);
+        let mut downloads = stream::iter(names).map(download).buffered(DOWNLOADS_MAX);
 
-        while let Some((bucket, name, content)) = objects.try_next().await? {
-            let changes: Vec<Record> =
-                decode(&content).ok_or_else(|| BackupError::Damaged(name.to_string()))?;
+        while let Some((at, position, name, changes)) = downloads.try_next().await? {
+            self.meter.advance(1);
+            let Part {
+                target, objects, ..
+            } = &mut self.parts[at];
+            let Some(changes) = changes else {
+                objects.skipped_changes.push(name);
+                objects.last_unknown_changes = objects.last_unknown_changes.max(Some(position));
+                continue;
+            };
+
             for record in changes
                 .into_iter()
                 .filter(|record| self.options.partitions.admits(&record.partition))
             {
+                let entry = Entry {
+                    record,
+                    change_position: Some(position),
+                };
                 self.sorter
-                    .push(
-                        bucket,
-                        Entry {
-                            record,
-                            overrides_baseline: true,
-                        },
-                    )
+                    .push(target.settings.id, entry)
                     .map_err(BackupError::TemporaryFile)?;
             }
-            self.meter.advance(1);
         }
         Ok(())
     }
 
+    /// Writes the items of `part` into `bucket`, or only compares them if `is_dry_run` is set.
     async fn write(
         &self,
         part: &Part,
         bucket: BucketId,
         is_dry_run: bool,
-    ) -> Result<(RestoreCounts, Vec<ChangedItem>), BackupError> {
-        let source = Records::new(
+    ) -> Result<Pass, BackupError> {
+        let overlay = self.sorter.entries(part.target.settings.id);
+        let mut source = Records::new(
             self.repository,
             &self.options.partitions,
-            &part.chunks,
-            &self.sorter,
-            part.target.settings.id,
-        )?;
+            &part.objects,
+            overlay.map_err(BackupError::TemporaryFile)?,
+            is_dry_run && self.options.skips_damaged,
+        );
 
-        let requests = stream::try_unfold(source, |mut source| async move {
-            let mut records = Vec::new();
+        let pages = stream::try_unfold(&mut source, |source| async move {
+            let mut certain = Vec::new();
+            let mut stale = Vec::new();
             let mut bytes = 0;
-            while records.len() < PAGE_ITEMS_MAX
+            while certain.len() + stale.len() < PAGE_ITEMS_MAX
                 && bytes < MESSAGE_BYTES
-                && let Some(record) = source.next().await?
+                && let Some(state) = source.next().await?
             {
-                if part.mode == RestoreMode::Exact || !record.is_deleted() {
+                let (record, records, may_delete) = match state {
+                    ItemState::Certain(it) => (it, &mut certain, part.mode == RestoreMode::Exact),
+                    ItemState::PossiblyStale(it) => (it, &mut stale, false),
+                };
+                if may_delete || !record.is_deleted() {
                     bytes += record.weight();
                     records.push(record);
                 }
             }
-            self.meter.advance(records.len() as u64);
-            Ok((!records.is_empty()).then_some((
-                Request::Write {
-                    bucket,
-                    mode: part.mode,
-                    is_dry_run,
-                    records,
+
+            let count = certain.len() + stale.len();
+            self.meter.advance(count as u64);
+            let batches = [(certain, false), (stale, true)]
+                .into_iter()
+                .filter(|(records, _)| !records.is_empty())
+                .map(Ok::<_, BackupError>);
+            Ok::<_, BackupError>((count > 0).then_some((stream::iter(batches), source)))
+        });
+
+        let send = async |(records, is_stale)| {
+            let request = Request::Write {
+                bucket,
+                // A possibly stale item must not overwrite a live one.
+                mode: if is_stale {
+                    RestoreMode::Missing
+                } else {
+                    part.mode
                 },
-                source,
-            )))
-        });
+                is_dry_run,
+                records,
+            };
+            let (counts, changed): (RestoreCounts, Vec<ChangedItem>) =
+                self.cluster.ask(request).await?;
+            Ok((counts, changed, is_stale))
+        };
+        let answers = pages.try_flatten().map_ok(send).try_buffered(REQUESTS_MAX);
 
-        let answers = requests.map_ok(|request| {
-            self.cluster
-                .ask::<(RestoreCounts, Vec<ChangedItem>)>(request)
-        });
-        let mut answers = pin!(answers.try_buffered(REQUESTS_MAX));
-
-        let mut counts = RestoreCounts::default();
-        let mut listed = Vec::new();
-        while let Some((counted, changed)) = answers.try_next().await? {
-            counts += counted;
-            listed.extend(changed.into_iter().take(LISTED_ITEMS_MAX - listed.len()));
-        }
-        Ok((counts, listed))
+        let mut pass = Pass::default();
+        let add = |(counts, changed, is_stale): (RestoreCounts, Vec<ChangedItem>, bool)| {
+            pass.counts += counts;
+            if is_stale {
+                pass.possibly_stale += counts.added;
+            }
+            let room = LISTED_ITEMS_MAX - pass.listed.len();
+            pass.listed.extend(changed.into_iter().take(room));
+            ready(Ok(()))
+        };
+        answers.try_for_each(add).await?;
+        pass.skipped = source.skipped;
+        Ok(pass)
     }
 }
 

@@ -14,9 +14,9 @@ use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) record: Record,
-    /// True for a change. False for the deletion of a key of the cluster, which stands only if the
-    /// baseline lacks the key.
-    pub(super) overrides_baseline: bool,
+    /// For a change, the position of its object among the bucket's objects of changes. `None` for
+    /// the deletion of a key of the cluster, which stands only if the baseline lacks the key.
+    pub(super) change_position: Option<usize>,
 }
 
 #[derive(Default)]

@@ -1,14 +1,16 @@
 //! The items of a bucket as a backup has them: its baseline, overridden by its changes.
 
-use super::sorter::{SortedEntries, Sorter};
+use super::damage::{KeyBound, KeyGap, skip_if_damaged};
+use super::sorter::SortedEntries;
 use crate::error::BackupError;
 use crate::limits::DOWNLOADS_MAX;
 use crate::record::Record;
 use crate::repository::Repository;
 use crate::repository::names::{Baseline, Name, ObjectId};
 use futures_util::future::try_join_all;
-use std::collections::VecDeque;
-use troupe_base::ids::{BucketId, PartitionKey};
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+use troupe_base::ids::PartitionKey;
 
 /// The partitions that a restore covers.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,13 +22,65 @@ pub enum PartitionFilter {
     Prefix(PartitionKey),
 }
 
+/// The objects from which one bucket is restored, and those among them that are skipped.
+#[derive(Default)]
+pub(super) struct BucketObjects {
+    /// The chunks that may contain the chosen partitions, in the order of their keys.
+    pub(super) chunks: Vec<ObjectId>,
+    /// The entries of `chunks` that the plan has found to be damaged or missing.
+    pub(super) skipped_chunks: BTreeSet<ObjectId>,
+    /// The objects of changes that are damaged or missing, the oldest first.
+    pub(super) skipped_changes: Vec<Name>,
+    /// The position of the newest changes that are unknown, or `usize::MAX` if they follow all
+    /// objects of changes. The baseline and all earlier changes are possibly stale.
+    pub(super) last_unknown_changes: Option<usize>,
+}
+
+/// The state of an item according to the readable objects of a backup.
+pub(super) enum ItemState {
+    /// The state at the time of the backup.
+    Certain(Record),
+    /// A state that a skipped object may have superseded.
+    PossiblyStale(Record),
+}
+
+/// Consecutive chunks that were skipped, and the keys that they may have contained.
+pub(super) struct SkippedChunks {
+    pub(super) ids: Vec<ObjectId>,
+    pub(super) gap: KeyGap,
+}
+
 /// Records, ascending by key.
 pub(super) struct Records<'a> {
     repository: &'a Repository,
     filter: &'a PartitionFilter,
+    objects: &'a BucketObjects,
+    /// Whether to skip a damaged chunk that is not yet among [`BucketObjects::skipped_chunks`].
+    may_skip: bool,
     chunks: VecDeque<ObjectId>,
     baseline: VecDeque<Record>,
     overlay: SortedEntries<'a>,
+    /// The last key of the last chunk that was read, even if the filter does not admit it.
+    last_key: Option<KeyBound>,
+    /// The chunks that were skipped so far, in the order of their keys.
+    pub(super) skipped: Vec<SkippedChunks>,
+}
+
+impl BucketObjects {
+    /// Returns the objects of a bucket whose `baseline` is damaged or missing. The baseline stands
+    /// in for its chunks, as one skipped chunk that covers all keys.
+    pub(super) fn without_baseline(baseline: ObjectId) -> BucketObjects {
+        BucketObjects {
+            chunks: vec![baseline],
+            skipped_chunks: BTreeSet::from([baseline]),
+            ..BucketObjects::default()
+        }
+    }
+
+    /// Returns whether nothing is skipped.
+    pub(super) fn is_complete(&self) -> bool {
+        self.skipped_chunks.is_empty() && self.last_unknown_changes.is_none()
+    }
 }
 
 impl PartitionFilter {
@@ -47,8 +101,27 @@ impl PartitionFilter {
         }
     }
 
+    /// Returns whether `gap` may contain a partition that the filter admits.
+    pub(super) fn overlaps(&self, gap: &KeyGap) -> bool {
+        let ends_before = |before: &KeyBound| self.is_before(&before.partition_key);
+        let begins_after = |after: &KeyBound| self.is_after(&after.partition_key);
+        !gap.before.as_ref().is_some_and(ends_before)
+            && !gap.after.as_ref().is_some_and(begins_after)
+    }
+
+    /// Returns whether `partition` sorts before all partitions that the filter admits.
+    fn is_before(&self, partition: &PartitionKey) -> bool {
+        partition.as_str() < self.prefix()
+    }
+
+    /// Returns whether `partition` sorts after all partitions that the filter admits.
+    fn is_after(&self, partition: &PartitionKey) -> bool {
+        !self.is_before(partition) && !self.admits(partition)
+    }
+
     /// The chunks of a baseline that may hold its partitions, and the number of all chunks.
-    /// Baselines hold no keys, so this is a binary search that downloads chunks.
+    /// Baselines hold no keys, so this is a binary search that downloads chunks. The result
+    /// includes the unreadable chunks at both ends of the range.
     pub(super) async fn chunks(
         &self,
         repository: &Repository,
@@ -58,30 +131,32 @@ impl PartitionFilter {
         let mut start = 0;
         let mut end = chunks.len();
         if *self != PartitionFilter::All {
-            let is_before = |record: &Record| record.partition.as_str() < self.prefix();
+            let is_before = |record: &Record| self.is_before(&record.partition);
             start = partition_point(repository, &chunks, |records| {
                 records.last().is_some_and(is_before)
             })
-            .await?;
+            .await?
+            .start;
 
-            let is_reached = |record: &Record| is_before(record) || self.admits(&record.partition);
+            let is_reached = |record: &Record| !self.is_after(&record.partition);
             end = start
                 + partition_point(repository, &chunks[start..], |records| {
                     records.first().is_some_and(is_reached)
                 })
-                .await?;
+                .await?
+                .end;
         }
         Ok((chunks[start..end].to_vec(), chunks.len()))
     }
 }
 
-/// Like [`slice::partition_point`]. A damaged chunk is stepped around, and fails the search only
-/// next to its result.
+/// Like [`slice::partition_point`], but steps around unreadable chunks. Returns the unreadable
+/// chunks among which the point lies, or an empty range at the point if there are none.
 async fn partition_point(
     repository: &Repository,
     chunks: &[ObjectId],
     holds: impl Fn(&[Record]) -> bool,
-) -> Result<usize, BackupError> {
+) -> Result<Range<usize>, BackupError> {
     let mut low = 0;
     let mut high = chunks.len();
     'search: while low < high {
@@ -100,43 +175,36 @@ async fn partition_point(
             }
         }
 
-        // All remaining chunks were damaged. Reading one again gives the error.
-        repository
-            .get::<Vec<Record>>(Name::Items(chunks[middle]))
-            .await?;
+        // All remaining chunks are unreadable.
+        break;
     }
-    Ok(low)
+    Ok(low..high)
 }
 
 impl<'a> Records<'a> {
     pub(super) fn new(
         repository: &'a Repository,
         filter: &'a PartitionFilter,
-        chunks: &[ObjectId],
-        sorter: &'a Sorter,
-        bucket: BucketId,
-    ) -> Result<Records<'a>, BackupError> {
-        let overlay = sorter.entries(bucket).map_err(BackupError::TemporaryFile)?;
-        Ok(Records {
+        objects: &'a BucketObjects,
+        overlay: SortedEntries<'a>,
+        may_skip: bool,
+    ) -> Records<'a> {
+        Records {
             repository,
             filter,
-            chunks: chunks.iter().copied().collect(),
+            objects,
+            may_skip,
+            chunks: objects.chunks.iter().copied().collect(),
             baseline: VecDeque::new(),
             overlay,
-        })
+            last_key: None,
+            skipped: Vec::new(),
+        }
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Record>, BackupError> {
+    pub(super) async fn next(&mut self) -> Result<Option<ItemState>, BackupError> {
         while self.baseline.is_empty() && !self.chunks.is_empty() {
-            let next = self.chunks.drain(..DOWNLOADS_MAX.min(self.chunks.len()));
-            let chunks: Vec<Vec<Record>> =
-                try_join_all(next.map(|id| self.repository.get(Name::Items(id)))).await?;
-            self.baseline.extend(
-                chunks
-                    .into_iter()
-                    .flatten()
-                    .filter(|record| self.filter.admits(&record.partition)),
-            );
+            self.read_chunks().await?;
         }
 
         // A record of the baseline stands as it is if the overlay has nothing up to its key.
@@ -146,7 +214,7 @@ impl<'a> Records<'a> {
                 .is_none_or(|other| baseline.key() < other.key())
         };
         if let Some(record) = self.baseline.pop_front_if(is_first) {
-            return Ok(Some(record));
+            return Ok(Some(self.state_of(record, None)));
         }
 
         let Some(entry) = self.overlay.pop().map_err(BackupError::TemporaryFile)? else {
@@ -155,10 +223,76 @@ impl<'a> Records<'a> {
         let baseline = self
             .baseline
             .pop_front_if(|baseline| baseline.key() == entry.record.key());
-        Ok(Some(
-            baseline
-                .filter(|_| !entry.overrides_baseline)
-                .unwrap_or(entry.record),
-        ))
+        Ok(Some(match (entry.change_position, baseline) {
+            (None, Some(record)) => self.state_of(record, None),
+            // The baseline seems to lack this key of the cluster, but a skipped chunk may have it.
+            (None, None) if self.is_in_gap(&entry.record) => ItemState::PossiblyStale(entry.record),
+            (position, _) => self.state_of(entry.record, position),
+        }))
+    }
+
+    /// Downloads the next chunks into `baseline`, and records those that are skipped.
+    async fn read_chunks(&mut self) -> Result<(), BackupError> {
+        let count = DOWNLOADS_MAX.min(self.chunks.len());
+        let ids: Vec<ObjectId> = self.chunks.drain(..count).collect();
+        let download = async |id: &ObjectId| {
+            if self.objects.skipped_chunks.contains(id) {
+                return Ok(None);
+            }
+            let read = self.repository.get::<Vec<Record>>(Name::Items(*id)).await;
+            skip_if_damaged(read, self.may_skip)
+        };
+        let chunks = try_join_all(ids.iter().map(download)).await?;
+
+        for (id, chunk) in ids.into_iter().zip(chunks) {
+            let open = self
+                .skipped
+                .last_mut()
+                .filter(|skipped| skipped.gap.before.is_none());
+            match (chunk, open) {
+                (None, Some(open)) => open.ids.push(id),
+                (None, None) => self.skipped.push(SkippedChunks {
+                    ids: vec![id],
+                    gap: KeyGap {
+                        after: self.last_key.clone(),
+                        before: None,
+                    },
+                }),
+                (Some(mut records), open) => {
+                    if let Some(open) = open {
+                        open.gap.before = records.first().map(KeyBound::of);
+                    }
+                    self.last_key = records.last().map(KeyBound::of);
+                    records.retain(|record| self.filter.admits(&record.partition));
+                    self.baseline.extend(records);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Classifies a `record` from the changes at `position`, or from the baseline for `None`.
+    fn state_of(&self, record: Record, position: Option<usize>) -> ItemState {
+        let is_certain = self
+            .objects
+            .last_unknown_changes
+            .is_none_or(|unknown| position.is_some_and(|position| position > unknown));
+        if is_certain {
+            ItemState::Certain(record)
+        } else {
+            ItemState::PossiblyStale(record)
+        }
+    }
+
+    /// Returns whether a skipped chunk may contain the key of `record`. The chunks must have been
+    /// read up to that key.
+    fn is_in_gap(&self, record: &Record) -> bool {
+        let key = record.key();
+        let ended = self.skipped.partition_point(|SkippedChunks { gap, .. }| {
+            gap.before.as_ref().is_some_and(|end| end.key() <= key)
+        });
+        self.skipped
+            .get(ended)
+            .is_some_and(|next| next.gap.after.as_ref().is_none_or(|it| it.key() < key))
     }
 }

@@ -126,6 +126,7 @@ fn options(bucket: Option<&str>, at: BackupTime) -> RestoreOptions {
         at: Some(RestoreTime::At(at)),
         mode: RestoreMode::Missing,
         revives_access: false,
+        skips_damaged: false,
     }
 }
 
@@ -669,6 +670,7 @@ async fn a_deleted_bucket_returns_under_a_new_id_with_the_grants_that_it_had_las
         };
         let options = RestoreOptions {
             revives_access,
+            skips_damaged: false,
             ..options(Some("mail"), time)
         };
         let asked = destination.restore(&world, &options).await.unwrap();
@@ -702,6 +704,7 @@ async fn keys_are_created_only_if_they_never_were_there_and_all_are_restricted_f
         };
         let options = RestoreOptions {
             revives_access,
+            skips_damaged: false,
             ..options(None, time)
         };
         let mut asked = destination.restore(&world, &options).await.unwrap();

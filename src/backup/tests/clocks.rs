@@ -67,6 +67,7 @@ async fn planned(world: &World, at: BackupTime) -> RestoreReport {
         at: Some(RestoreTime::At(at)),
         mode: RestoreMode::Missing,
         revives_access: false,
+        skips_damaged: false,
     };
     let target = Model::new(0);
     let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);

@@ -389,6 +389,7 @@ fn a_copy_whose_restore_was_interrupted_keeps_nothing_of_another_time_or_selecti
             at: None,
             mode: RestoreMode::Missing,
             revives_access: false,
+            skips_damaged: false,
         };
         let of_another_user = RestoreOptions {
             partitions: PartitionFilter::One(PartitionKey::new("another").unwrap()),
@@ -440,6 +441,7 @@ fn a_denial_on_a_restored_bucket_outlasts_its_renaming_and_another_restore() {
             at: None,
             mode: RestoreMode::Missing,
             revives_access: false,
+            skips_damaged: false,
         };
         let restore = async || {
             let plan = Restore::plan(Cluster(&service), &repository, &options, &meter);
@@ -518,6 +520,7 @@ fn a_restore_by_id_finds_a_bucket_whose_only_global_name_has_gone_to_another() {
             at: None,
             mode: RestoreMode::Exact,
             revives_access: false,
+            skips_damaged: false,
         };
         let plan = Restore::plan(Cluster(&service), &repository, &options, &meter);
         let plan = plan.await.unwrap();

@@ -225,6 +225,7 @@ fn everything(at: RestoreTime, revives_access: bool) -> RestoreOptions {
         at: Some(at),
         mode: RestoreMode::Missing,
         revives_access,
+        skips_damaged: false,
     }
 }
 

@@ -138,6 +138,7 @@ impl World {
             into: None,
             at: at.map(RestoreTime::At),
             revives_access: false,
+            skips_damaged: false,
             mode: RestoreMode::Exact,
         };
         let done = Restore::plan(Cluster(target), &self.repository, &options, &self.meter)

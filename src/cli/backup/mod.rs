@@ -177,6 +177,7 @@ async fn restore(
         .await?;
     let plan = restore.report();
     let text = text::planned(plan, &options, args.dry_run);
+    let incomplete = (!plan.missing.is_empty()).then_some(CliError::IncompleteRestore);
 
     let has_work = options.bucket.is_none()
         || plan
@@ -189,21 +190,22 @@ async fn restore(
         .all(|bucket| bucket.items == RestoreCounts::default());
     if options.partitions != PartitionFilter::All && is_empty {
         let reason = "the backup has no item in these partitions: check the key, or choose an earlier backup with --at";
-        return Ok(Report::new(plan, text).failing(Some(CliError::BadBackups(reason))));
+        let failure = incomplete.unwrap_or(CliError::BadBackups(reason));
+        return Ok(Report::new(plan, text).failing(Some(failure)));
     }
     if args.dry_run || !has_work {
-        return Ok(Report::new(plan, format!("{text}\nNothing was changed.")));
+        return Ok(Report::new(plan, format!("{text}\nNothing was changed.")).failing(incomplete));
     }
 
     if !(display.is_quiet && args.yes) {
         eprintln!(
             "{text}\nIf the restore is interrupted, run it again with --at {}.",
-            plan.time
+            plan.selected_time
         );
     }
     confirm(args.yes, "Restore this?")?;
     let done = display.during(restore.apply()).await?;
-    Ok(Report::new(&done, text::restored(&done, &options)))
+    Ok(Report::new(&done, text::restored(&done, &options)).failing(incomplete))
 }
 
 async fn retire(client: &Client, yes: bool) -> Result<Report, CliError> {
@@ -343,6 +345,10 @@ pub(crate) struct RestoreArgs {
     /// Give keys and permissions back although they were revoked after the backup
     #[arg(long, conflicts_with = "into")]
     revive_access: bool,
+    /// Skip damaged and missing objects, restore the rest, list what is missing, and exit with 4 if
+    /// anything is; an item whose state in the backup is unknown is never overwritten or deleted
+    #[arg(long)]
+    skip_damaged: bool,
     #[command(flatten)]
     identity: IdentityArg,
     /// Only read and check the backup, and list the items that would change
@@ -376,6 +382,7 @@ impl RestoreArgs {
             into: self.into.clone(),
             at: self.at,
             revives_access: self.revive_access,
+            skips_damaged: self.skip_damaged,
             mode: match self.mode {
                 Mode::Missing => RestoreMode::Missing,
                 Mode::Replace => RestoreMode::Replace,

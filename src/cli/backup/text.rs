@@ -2,8 +2,8 @@
 
 use crate::report::{or_dash, table};
 use troupe_backup::{
-    BackupSpan, BackupTime, CreatedBackup, ObjectFault, Pruned, RestoreCounts, RestoreOptions,
-    RestoreReport, Verification,
+    BackupSpan, BackupTime, CreatedBackup, KeyBound, KeyGap, MissingExtent, MissingPart,
+    ObjectFault, Pruned, RestoreCounts, RestoreOptions, RestoreReport, Verification,
 };
 use troupe_config::{Bytes, duration};
 
@@ -163,7 +163,7 @@ fn advice(faults: &[ObjectFault]) -> Vec<&'static str> {
             "Then restart the node that ships the continuous backup, or run `troupe backup \
              create`: either uploads again what the cluster still holds. A backup that still \
              lacks an object then is lost in part. --since with a time after the last such backup \
-             accepts that.",
+             accepts that, and `troupe backup restore --skip-damaged` restores the rest of it.",
         );
     }
     advice
@@ -190,6 +190,12 @@ pub(super) fn pruned(pruned: &Pruned, is_dry_run: bool) -> String {
 pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_items: bool) -> String {
     let distance = duration(plan.asked.since(plan.time).as_secs());
     let distance = match options.at {
+        _ if plan.selected_time != plan.time => {
+            format!(
+                "in place of the unreadable backup of {}",
+                plan.selected_time
+            )
+        }
         Some(_) => format!("{distance} before the time that you gave"),
         None if plan.time.since(plan.asked).as_secs() > 60 => {
             "the newest, but dated in the future; --at chooses an earlier one".to_owned()
@@ -244,11 +250,17 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_item
         );
     }
 
-    if plan.buckets.iter().any(|bucket| bucket.items.kept > 0) {
+    text += &missing(plan);
+    let lacks =
+        |is_kind: fn(&MissingExtent) -> bool| plan.missing.iter().any(|part| is_kind(&part.extent));
+    let lacks_writes = lacks(|extent| matches!(extent, MissingExtent::Writes { .. }));
+    let lacks_settings = lacks(|extent| matches!(extent, MissingExtent::Settings));
+
+    if !lacks_writes && plan.buckets.iter().any(|bucket| bucket.items.kept > 0) {
         text += "Items to keep differ from the backup. `--mode replace` would overwrite them.\n";
     }
     let recreates_bucket = options.into.is_none() && plan.buckets.iter().any(|bucket| bucket.new);
-    if options.bucket.is_none() || recreates_bucket {
+    if !lacks_settings && (options.bucket.is_none() || recreates_bucket) {
         text += "Names, permissions, quotas and CORS rules are restored too, where none are set.\n";
     }
     text.extend(
@@ -277,7 +289,71 @@ pub(super) fn restored(done: &RestoreReport, options: &RestoreOptions) -> String
             "No key may use the new bucket yet: `troupe bucket allow {name} --read --key KEY`.\n"
         );
     }
-    text + &done.warnings.join("\n")
+    text + &missing(done) + &done.warnings.join("\n")
+}
+
+/// Lists the parts of the backup that a restore skips, and explains the effect on the items.
+/// Returns an empty string if the restore is complete.
+fn missing(report: &RestoreReport) -> String {
+    if report.missing.is_empty() {
+        return String::new();
+    }
+
+    let mut text =
+        "These parts of the backup are skipped, because their objects are damaged or missing:\n\n"
+            .to_owned();
+    let rows = report
+        .missing
+        .iter()
+        .take(FAULTS_SHOWN_MAX)
+        .map(missing_row);
+    text += &table(&["Bucket", "Missing", "Objects"], rows);
+    text += "\n\n";
+    if report.missing.len() > FAULTS_SHOWN_MAX {
+        let parts = report.missing.len();
+        text += &format!("These are the first of {parts} parts. `-o json` lists all.\n");
+    }
+
+    text += "An item whose state in the backup is unknown is neither overwritten nor deleted.\n";
+    for bucket in report.buckets.iter().filter(|it| it.possibly_stale > 0) {
+        text += &format!(
+            "In `{}`, {} may be out of date, or may have been deleted by a missing write.\n",
+            bucket.name,
+            counted(bucket.possibly_stale, "added item")
+        );
+    }
+    text
+}
+
+fn missing_row(part: &MissingPart) -> Vec<String> {
+    let key = |bound: &KeyBound| {
+        let partition = bound.partition_key.as_str();
+        format!("({partition:?}, {:?})", bound.sort_key.as_str())
+    };
+    let extent = match &part.extent {
+        MissingExtent::Items(KeyGap { after, before }) => match (after, before) {
+            (Some(after), Some(before)) => {
+                format!("items after {} and before {}", key(after), key(before))
+            }
+            (Some(after), None) => format!("items after {}", key(after)),
+            (None, Some(before)) => format!("items before {}", key(before)),
+            (None, None) => "all items of the scan".to_owned(),
+        },
+        MissingExtent::Writes { from, to } => match from {
+            Some(from) => format!("writes from {from} to {to}"),
+            None => format!("writes from the scan to {to}"),
+        },
+        MissingExtent::Settings => {
+            "access keys, permissions, quotas, CORS rules and some names".to_owned()
+        }
+    };
+
+    let objects = match &part.objects[..] {
+        [first, others @ ..] if !others.is_empty() => format!("{first} and {} more", others.len()),
+        objects => objects.concat(),
+    };
+    let bucket = part.bucket.as_deref().unwrap_or("(all)");
+    vec![bucket.to_owned(), extent, objects]
 }
 
 fn ago(time: BackupTime) -> String {

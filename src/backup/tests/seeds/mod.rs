@@ -622,6 +622,7 @@ impl Story {
                 at: Some(RestoreTime::At(point.manifest.time)),
                 mode: RestoreMode::Missing,
                 revives_access: false,
+                skips_damaged: false,
             };
             let sink = Sink(site, RefCell::default());
             let meter = Meter::default();
@@ -808,6 +809,7 @@ impl Story {
             bucket: (!is_all).then(|| dice.pick(&names)),
             partitions,
             revives_access: into.is_none() && dice.one_in(4),
+            skips_damaged: false,
             into,
             at: (!dice.one_in(5))
                 .then(|| RestoreTime::At(BackupTime(point.manifest.time.0 + dice.pick(&[0, 9])))),

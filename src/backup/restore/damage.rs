@@ -1,0 +1,168 @@
+//! What a restore cannot know after it has skipped a damaged or missing object.
+//!
+//! | object | what is unknown | what the restore does |
+//! |---|---|---|
+//! | a chunk | the items between the neighbouring chunks | applies only changes in that key range |
+//! | a baseline | all items of the bucket's scan | applies only changes in that bucket |
+//! | changes | which items were written next | treats everything older as *possibly stale* |
+//! | a manifest | the last changes | treats all items as possibly stale |
+//! | the contents | the whole backup | reads the previous backup, and treats all items as possibly stale |
+//! | a catalog | names, settings and access keys | restores the items, and no access |
+//!
+//! A possibly stale item is added if the cluster lacks it, but it never overwrites or deletes a
+//! live item.
+
+use crate::error::BackupError;
+use crate::record::{BackupTime, Record};
+use crate::repository::names::{Backup, BucketBackup, Manifest, Name, RunId};
+use crate::repository::{Repository, intact};
+use futures_util::TryStreamExt;
+use serde::Serialize;
+use std::future::ready;
+use troupe_base::ids::{PartitionKey, SortKey};
+
+/// A part of a backup that a restore has skipped.
+#[derive(Clone, Debug, Serialize)]
+pub struct MissingPart {
+    /// The name of the affected bucket in the cluster, or `None` if all buckets are affected.
+    pub bucket: Option<String>,
+    #[serde(flatten)]
+    pub extent: MissingExtent,
+    /// The paths of the damaged or missing objects in the repository.
+    pub objects: Vec<String>,
+}
+
+/// The data that the objects of a [`MissingPart`] contained.
+#[derive(Clone, Debug, Serialize)]
+#[serde(tag = "kind", rename_all = "camelCase")]
+pub enum MissingExtent {
+    /// The scanned items in a range of keys.
+    Items(KeyGap),
+    /// Writes and deletions of unknown items between two times. `from` is `None` if no readable
+    /// backup bounds the range, which then begins at the bucket's scan.
+    Writes {
+        from: Option<BackupTime>,
+        to: BackupTime,
+    },
+    /// The access keys, and the names, permissions, quotas and CORS rules of the buckets.
+    Settings,
+}
+
+/// The keys strictly between two items. A bound of `None` leaves that side open.
+#[derive(Clone, Debug, Serialize)]
+pub struct KeyGap {
+    pub after: Option<KeyBound>,
+    pub before: Option<KeyBound>,
+}
+
+/// The key of a readable item next to a [`KeyGap`]. Keys are ordered by partition key first.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct KeyBound {
+    pub partition_key: PartitionKey,
+    pub sort_key: SortKey,
+}
+
+impl MissingPart {
+    pub(super) fn new(bucket: Option<&str>, extent: MissingExtent, objects: &[Name]) -> Self {
+        MissingPart {
+            bucket: bucket.map(str::to_owned),
+            extent,
+            objects: objects.iter().map(Name::to_string).collect(),
+        }
+    }
+}
+
+impl KeyBound {
+    pub(super) fn of(record: &Record) -> KeyBound {
+        KeyBound {
+            partition_key: record.partition.clone(),
+            sort_key: record.sort_key.clone(),
+        }
+    }
+
+    pub(super) fn key(&self) -> (&PartitionKey, &SortKey) {
+        (&self.partition_key, &self.sort_key)
+    }
+}
+
+/// Returns `None` if `may_skip` is set and `read` has failed because its object is damaged or
+/// missing. All other errors are returned, in particular I/O errors and those of a wrong key.
+pub(super) fn skip_if_damaged<T>(
+    read: Result<T, BackupError>,
+    may_skip: bool,
+) -> Result<Option<T>, BackupError> {
+    match read {
+        Err(error) if may_skip && error.is_damage() => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Returns a time range that covers all writes in the `skipped` objects of changes, which belong
+/// to `bucket` of `backup` and are ordered oldest first.
+///
+/// Objects of changes carry no time. So the range begins at the last backup that ended before the
+/// first skipped object, and ends at the first backup that includes the last skipped object.
+pub(super) async fn time_range(
+    repository: &Repository,
+    backup: &Backup,
+    bucket: BucketBackup<'_>,
+    skipped: &[Name],
+) -> Result<MissingExtent, BackupError> {
+    let runs: Vec<RunId> = bucket.ranges().map(|(run, _)| run).collect();
+    let position = |run, number| Some((runs.iter().position(|it| *it == run)?, number));
+    let position_of = |name: Option<&Name>| match name {
+        Some(Name::Changes(run, _, number)) => position(*run, *number),
+        _ => None,
+    };
+    let first = position_of(skipped.first());
+    let last = position_of(skipped.last());
+
+    // The position of the first object of changes that a backup does not include.
+    let end_of =
+        async |manifest: Manifest| {
+            let other = intact(repository.backup(manifest).await)?;
+            Ok::<_, BackupError>(other.and_then(|other| {
+                position(manifest.run, other.bucket(bucket.id)?.followed.changes)
+            }))
+        };
+
+    let mut manifests: Vec<Manifest> = repository
+        .manifests()
+        .try_filter(|manifest| ready(*manifest < backup.manifest && runs.contains(&manifest.run)))
+        .try_collect()
+        .await?;
+    let includes_last = async |manifest| Ok(end_of(manifest).await? > last);
+    let to = last_match(&manifests, includes_last).await?;
+
+    manifests.reverse();
+    let precedes_first = async |manifest| {
+        Ok(end_of(manifest)
+            .await?
+            .is_some_and(|end| Some(end) <= first))
+    };
+    let from = last_match(&manifests, precedes_first).await?;
+
+    Ok(MissingExtent::Writes {
+        from: from.map(|manifest| manifest.complete_until),
+        to: to.unwrap_or(backup.manifest).time,
+    })
+}
+
+/// Finds the last of the leading `manifests` that match, by a binary search. An unreadable backup
+/// among them can make the search return an earlier match, but the result always matches.
+async fn last_match(
+    mut manifests: &[Manifest],
+    matches: impl AsyncFn(Manifest) -> Result<bool, BackupError>,
+) -> Result<Option<Manifest>, BackupError> {
+    let mut found = None;
+    while let (left, [middle, right @ ..]) = manifests.split_at(manifests.len() / 2) {
+        if matches(*middle).await? {
+            found = Some(*middle);
+            manifests = right;
+        } else {
+            manifests = left;
+        }
+    }
+    Ok(found)
+}
