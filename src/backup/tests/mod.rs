@@ -4,6 +4,7 @@
 mod access;
 mod claims;
 mod clocks;
+mod damage;
 mod disks;
 mod forgery;
 mod formats;

@@ -10,12 +10,14 @@
 //!   has then changed nothing.
 //! * After a change of the key, the newest backup has the new one, and the old one opens no later
 //!   write.
+//! * A restore that skips damaged objects reports all that it lacks, and harms no live item.
 //!
 //! `TROUPE_TEST_SEED` sets the first seed, and `TROUPE_TEST_BACKUP_SEEDS` their number.
 //! Backup keys and the ids of runs are really random, so a replay may need several tries.
 //! [`super::races`] has the commands that run at once, under faults.
 
 mod circumstances;
+mod damage;
 mod place;
 mod shipper;
 mod site;
@@ -63,7 +65,7 @@ const MODES: [RestoreMode; 3] = [
 const THREADS: usize = 7;
 
 /// The test fails unless each of these has happened.
-const EFFECTS: [&str; 19] = [
+const EFFECTS: [&str; 20] = [
     "a single backup",
     "a continuous backup",
     "a backup of some buckets",
@@ -83,6 +85,7 @@ const EFFECTS: [&str; 19] = [
     "a right stays revoked",
     "a key is created",
     "a history is adopted",
+    "a damaged object is skipped",
 ];
 
 /// A whole run must also have these, which a few seeds may lack.
@@ -209,6 +212,10 @@ async fn run(seed: u64) -> BTreeSet<&'static str> {
     let stride = story.points.len().div_ceil(tried(30, 3));
     for point in story.points.iter().step_by(stride) {
         story.check_point(point).await;
+    }
+
+    for _ in 0..tried(4, 2) {
+        story.restore_from_damage().await;
     }
     story.effects
 }

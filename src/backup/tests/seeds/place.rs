@@ -1,6 +1,7 @@
 //! Where the repository is: in a folder, or in a store of objects in memory.
 
 use super::circumstances::Circumstances;
+use crate::repository::names::Name;
 use crate::repository::storage::Storage;
 use crate::tests::world::delayed;
 use crate::{PrivateKeys, Recipient, Repository, RepositoryLocation};
@@ -71,6 +72,33 @@ impl Place {
                 Place::Objects(store, _) => _ = store.put(&name.into(), "".into()).await.unwrap(),
                 Place::Folder(folder) => fs::write(folder.path().join(name), "").unwrap(),
             }
+        }
+    }
+
+    /// Returns the stored bytes of an object.
+    pub(super) async fn read(&self, name: Name) -> Vec<u8> {
+        let name = name.to_string();
+        match self {
+            Place::Objects(store, _) => {
+                let object = store.get(&name.into()).await.unwrap();
+                object.bytes().await.unwrap().to_vec()
+            }
+            Place::Folder(folder) => fs::read(folder.path().join(name)).unwrap(),
+        }
+    }
+
+    /// Overwrites the stored bytes of an object, or deletes the object if `bytes` is `None`.
+    pub(super) async fn replace(&self, name: Name, bytes: Option<Vec<u8>>) {
+        let name = name.to_string();
+        match (self, bytes) {
+            (Place::Objects(store, _), Some(bytes)) => {
+                store.put(&name.into(), bytes.into()).await.unwrap();
+            }
+            (Place::Objects(store, _), None) => store.delete(&name.into()).await.unwrap(),
+            (Place::Folder(folder), Some(bytes)) => {
+                fs::write(folder.path().join(name), bytes).unwrap();
+            }
+            (Place::Folder(folder), None) => fs::remove_file(folder.path().join(name)).unwrap(),
         }
     }
 
