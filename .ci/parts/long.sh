@@ -23,10 +23,10 @@ tower_sessions() {
     python3 -B "$root/tests/clients/python_js/cluster.py" "$programs/troupe" "cargo test"
 }
 
-# All of what `cargo test` tries a sample of: every fixed seed, every interleaving, and crashes.
+# All of what `cargo test` tries a sample of: every fixed seed, every interleaving, crashes, and damaged bytes.
 simulator() {
     export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256
-    "${searches[@]}" --test nodes --test exhaustive --test replicas --test crash -- --include-ignored --skip fresh_seeds
+    "${searches[@]}" --test nodes --test exhaustive --test replicas --test crash --test faults -- --include-ignored --skip fresh_seeds
     cargo test --profile checked --package troupe-control --package troupe-membership --lib
 }
 
