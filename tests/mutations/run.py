@@ -17,7 +17,7 @@ ROOT = HERE.parents[1]
 PROMISES = ROOT / "actors/engine/tests/nodes/run.rs"
 
 PACKAGES = ["anti-entropy", "base", "control", "engine", "membership", "store", "transport"]
-TARGETS = ["--lib", "--test=crash", "--test=exhaustive", "--test=nodes", "--test=replicas"]
+TARGETS = ["--lib", "--test=crash", "--test=exhaustive", "--test=faults", "--test=nodes", "--test=replicas"]
 
 # The simulator gives up after so many seeds. It then misses a bug that one seed in twenty finds
 # only once in 28,000 times, so a change of the engine needs no new seeds.
