@@ -114,7 +114,7 @@ fn stored_statuses(shards: &Shards) -> Result<Vec<(ShardIndex, ReplicaStatus)>, 
     let mut stored = Vec::new();
     for shard in used_shards() {
         let has_row = match shards.store().snapshot()?.shard_meta(shard) {
-            // The shard has logged the damage, and is recovering.
+            // A salvage has marked the shard, which is therefore recovering.
             Err(StoreError::Corrupt { .. }) => true,
             meta => meta?.is_some(),
         };

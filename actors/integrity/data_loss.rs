@@ -6,9 +6,10 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::REQUEST_ID_AHEAD_MS_MAX;
 use troupe_base::process::used_shards;
 use troupe_control as control;
 use troupe_control::layout::{Layout, ShardSet};
@@ -18,6 +19,9 @@ use troupe_membership::incarnation::actor::{CommitPositions, IncarnationParts, O
 use troupe_membership::incarnation::{DataState, IncarnationHandle, LocalShards};
 use troupe_quorum::router::Router;
 use troupe_shard::{PollError, Shards, Transition, Votes};
+use troupe_store::Write;
+use troupe_store::committer::{Owner, PersistError};
+use troupe_store::outcomes::{ForgottenIds, Outcomes};
 use troupe_transport::Peers;
 
 /// The shortest time between two checks of this node's shards and peers. A layout change takes many
@@ -39,6 +43,8 @@ pub struct DataLossStatus {
     shards: Shards,
     router: Arc<Router>,
     incarnation: IncarnationHandle,
+    /// When the engine started. A salvage loses rows only before that.
+    started: Instant,
 }
 
 /// A shard votes only while the node's data is intact, unless it has no other replica that could
@@ -74,6 +80,7 @@ impl DataLossStatus {
             shards: router.shards().clone(),
             router,
             incarnation,
+            started: monotonic_now(),
         }
     }
 
@@ -90,6 +97,18 @@ impl DataLossStatus {
             .count()
     }
 
+    /// How many of the [`DataLossStatus::recovering_shards`] have lost rows and have no other replica
+    /// that could supply them. They serve no reads or transactions until [`DataLossStatus::accept`].
+    pub fn unrecoverable_shards(&self) -> usize {
+        let snapshot = self.control.snapshot();
+        // The replicas of a newer layout version can only fetch the shard from this node.
+        let is_alone = |shard: &ShardIndex| *snapshot.layout.read_set(*shard).nodes == [self.node];
+        ShardIndex::all()
+            .filter(|shard| self.shards.status(*shard).is_clockless())
+            .filter(is_alone)
+            .count()
+    }
+
     /// Waits until there are no [`DataLossStatus::recovering_shards`].
     async fn recovered(&self) {
         let mut statuses = self.shards.status_changes();
@@ -103,9 +122,17 @@ impl DataLossStatus {
         }
     }
 
-    /// Why this node does not vote in some or all reads. `None` if it votes, or shares no shard
-    /// with another node.
+    /// Why this node does not vote in some or all reads. `None` if it votes, or has lost no rows
+    /// and shares no shard with another node.
     pub fn warning(&self) -> Option<String> {
+        let unrecoverable = self.unrecoverable_shards();
+        if unrecoverable > 0 {
+            return Some(format!(
+                "this node's disk lost rows of {unrecoverable} shards that have no other replica; they serve no reads or \
+                 transactions until the store is restored or the loss is accepted"
+            ));
+        }
+
         let data = self.incarnation.status().data;
         if data != DataState::Intact {
             let shares_shards = self
@@ -132,7 +159,7 @@ impl DataLossStatus {
     ///
     /// # Errors
     /// What comes first was not stored: the revocation of all temporary credentials up to `now`,
-    /// or the record of the loss in the history.
+    /// or the record of the loss in the history and in the forgotten request ids.
     pub async fn accept(&self, now: WallMs) -> Result<(), ControlError> {
         if self.control.snapshot().layout.is_assigned() {
             self.control
@@ -152,11 +179,37 @@ impl DataLossStatus {
         let damaged: ShardSet = ShardIndex::all().filter(has_lost_rows).collect();
         if !damaged.is_empty() {
             self.router.history().forget(&damaged).await?;
+            self.forget_request_ids(&damaged).await?;
         }
 
         self.incarnation.trust().await;
         self.control.accept_lost_promises().await;
         Ok(())
+    }
+
+    /// Records as forgotten every request id whose idempotency record `shards` may have lost, so that
+    /// a retry is rejected instead of running a second time.
+    ///
+    /// The lost records were stored before the engine started, and an id is at most
+    /// [`REQUEST_ID_AHEAD_MS_MAX`] ahead of the clock. New ids are therefore rejected only until that
+    /// long after the start. The time of the start is derived from the present time, because the
+    /// clock may have been set since.
+    async fn forget_request_ids(&self, shards: &ShardSet) -> Result<(), PersistError> {
+        let running = monotonic_now().saturating_duration_since(self.started);
+        let now_ms = self.shards.time().now().highest.0;
+        let started_ms = now_ms.saturating_sub(running.as_millis() as u64);
+
+        let forget = |shard| Write::Outcomes {
+            shard,
+            added: Outcomes {
+                recorded: Vec::new(),
+                forgotten: ForgottenIds::up_to(started_ms + REQUEST_ID_AHEAD_MS_MAX),
+            },
+            purged: Vec::new(),
+            grows: false,
+        };
+        let writes = shards.indexes().map(forget).collect();
+        self.shards.committer().store(Owner::Repair, writes).await
     }
 
     /// After the first start on a copy of the store: revokes the temporary credentials from before

@@ -8,7 +8,7 @@ use troupe_store::StoreError;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// Fewer replicas answered than a read quorum needs.
-    #[error("too few replicas can be reached: try again")]
+    #[error("too few replicas can be reached: try again, or see `troupe status`")]
     Unavailable,
     /// The item, or the first item of a page, has this many bytes, which exceeds the caller's
     /// limit. The caller may reserve the memory and repeat the call: a reader continues at that
@@ -24,4 +24,9 @@ pub enum ReadError {
     /// This node is the only replica and cannot read its store.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// This node is the only replica and has lost rows, and no operator has accepted the loss yet.
+    #[error(
+        "the disk has lost data of this shard, and no other node has a copy: see `troupe status`"
+    )]
+    DataLost,
 }

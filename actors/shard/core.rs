@@ -311,12 +311,12 @@ impl ShardCore {
     /// A replica that has finished receiving the shard mints under a new writer id. A node that
     /// still used an older layout version did not count this node as a replica, so it may have
     /// taken the old writer id for an ended one and closed it. By now every node knows the version
-    /// that gave this node the shard.
+    /// that gave this node the shard. A `Clockless` replica may have been receiving the shard too.
     fn transition(&mut self, transition: Transition) {
         let before = self.status().state;
         self.completeness.apply(transition);
-        let is_received =
-            before == ShardState::Receiving && self.status().state == ShardState::Live;
+        let is_received = matches!(before, ShardState::Receiving | ShardState::Clockless)
+            && self.status().state == ShardState::Live;
         if is_received {
             self.retire_writer();
         }
@@ -470,10 +470,10 @@ impl ShardCore {
     /// Otherwise the replica could restart with ballot 7, and accept what it has promised to reject.
     /// In the same way, a promise waits for the commit of each uncommitted row that it reports.
     ///
-    /// `is_sole` says that the leader is this node, and that its layout has no other replica. This
-    /// one then counts as complete even if it has lost data, as it does for reads, and stores a
-    /// proposal in the commit that accepts it. `unlisted` is [`super::HeadScan::unlisted`] for the
-    /// request's ranges, from the snapshot of `read`.
+    /// `is_sole` says that the leader is this node, and that its layout has no other replica. The
+    /// replica then stores a proposal in the commit that accepts it. As for reads, it counts as
+    /// complete unless it is known to have lost rows. `unlisted` is [`super::HeadScan::unlisted`]
+    /// for the request's ranges, from the snapshot of `read`.
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was promised or accepted. A replica that has lost data refuses until
@@ -489,6 +489,9 @@ impl ShardCore {
     ) -> Result<(Staged, RegisterReply), WriteError> {
         self.admit_batch()?;
         let status = self.status();
+        if is_sole && status.is_clockless() {
+            return Err(WriteError::DataLost);
+        }
         if self.completeness.is_dropping() || (status.is_recovering() && !is_sole) {
             return Err(WriteError::NoCoordinator);
         }

@@ -132,6 +132,11 @@ pub enum WriteError {
     /// The leader has given way to a replica that ranks before it.
     #[error("the item's shard is changing its leader, nothing was stored: try again")]
     Yielded,
+    /// The only replica has lost rows, and no operator has accepted the loss yet.
+    #[error(
+        "the disk has lost data of this shard, and no other node has a copy, nothing was stored: see `troupe status`"
+    )]
+    DataLost,
 }
 
 /// What the receiver of a [`WriteError`] may conclude and do next.
@@ -171,6 +176,7 @@ impl WriteError {
             | WriteError::OutOfCandidates
             | WriteError::Abandoned
             | WriteError::Yielded
+            | WriteError::DataLost
             | WriteError::TimeUnknown
             | WriteError::NoCoordinator => WriteErrorClass::NotApplied,
             WriteError::Unknown(_) => WriteErrorClass::OutcomeUnknown,
@@ -319,6 +325,7 @@ mod tests {
             (WriteError::OutOfCandidates, "15"),
             (WriteError::Abandoned, "16"),
             (WriteError::Yielded, "17"),
+            (WriteError::DataLost, "18"),
         ];
         for (error, bytes) in errors {
             assert_eq!(hex::encode(postcard::to_allocvec(&error).unwrap()), bytes);

@@ -88,6 +88,11 @@ impl Outcomes {
 }
 
 impl ForgottenIds {
+    /// Covers every id whose time is at most `time_ms`.
+    pub fn up_to(time_ms: u64) -> ForgottenIds {
+        ForgottenIds(vec![(0, time_ms)])
+    }
+
     /// Whether the outcome of `id` may have been purged.
     pub fn covers(&self, id: TransactionId) -> bool {
         self.0

@@ -193,6 +193,7 @@ impl TakeQueues {
                     Ok(shared)
                 }
                 Ok(Err(ReadError::Store(error))) => Err(error.into()),
+                Ok(Err(ReadError::DataLost)) => Err(WriteError::DataLost),
                 Ok(Err(_)) | Err(_) => Err(WriteError::NoCoordinator),
             };
 

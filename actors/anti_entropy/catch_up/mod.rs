@@ -68,6 +68,9 @@ pub(crate) struct CatchUp {
     since: u64,
     /// Whether the shard may have a row. A shard without one is live.
     has_row: bool,
+    /// Whether the shard is known to lack rows. If there is no replica to fetch them from, only an
+    /// operator can end the task.
+    is_clockless: bool,
 }
 
 impl CatchUp {
@@ -88,6 +91,7 @@ impl CatchUp {
             losses,
             since: 0,
             has_row: status.is_some(),
+            is_clockless: status.is_some_and(ReplicaStatus::is_clockless),
         }
     }
 
@@ -143,6 +147,9 @@ impl CatchUp {
         if std::mem::discriminant(&self.task) != std::mem::discriminant(&before) {
             self.compared.clear();
             transition = match self.task {
+                // The shard must stay `Clockless`. As `Receiving`, it would become complete without
+                // any comparison if the older versions retired.
+                ShardTask::Receive if self.is_clockless && view.witnesses(me).is_empty() => None,
                 ShardTask::Receive => Some(Transition::Gained),
                 ShardTask::Maintain(_) => self.has_row.then_some(Transition::CaughtUp(self.losses)),
                 // The removal tells the shard itself, when it begins.
@@ -168,6 +175,7 @@ impl CatchUp {
         }
 
         self.losses = status.losses;
+        self.is_clockless = status.is_clockless();
         self.since = moment;
         self.compared = BTreeSet::new();
 
@@ -187,7 +195,14 @@ impl CatchUp {
         me: NodeId,
         view: &ShardView,
     ) -> Option<Transition> {
+        let was_clockless = self.is_clockless;
+        self.is_clockless &= status.is_clockless();
+
         match self.task {
+            // A gained shard still has to be fetched from the replicas that are left.
+            ShardTask::Receive if was_clockless && !self.is_clockless => {
+                self.finish_if_done(me, view).or(Some(Transition::Gained))
+            }
             // The shard may have refused an earlier `CaughtUp` because of this loss, so it gets a
             // new one.
             ShardTask::Recover(version) if status.state == ShardState::Live => {
@@ -204,6 +219,7 @@ impl CatchUp {
     /// The shard's rows are gone, so its earlier losses need no recovery.
     pub(crate) fn removed(&mut self, status: ReplicaStatus) {
         self.task = ShardTask::NotHeld;
+        self.is_clockless = false;
         self.losses = status.losses;
     }
 
@@ -293,6 +309,10 @@ impl CatchUp {
 
     fn finish_if_done(&mut self, me: NodeId, view: &ShardView) -> Option<Transition> {
         let (awaited, version) = self.awaited(me, view)?;
+        if self.is_clockless && awaited.is_empty() {
+            return None;
+        }
+
         let version = view.caught_up_to(me, version).unwrap_or(version);
         awaited
             .is_subset(&self.compared)
@@ -301,6 +321,7 @@ impl CatchUp {
 
     fn finish(&mut self, version: u64, me: NodeId, view: &ShardView) -> Transition {
         self.task = ShardTask::Maintain(version);
+        self.is_clockless = false;
         self.compared.clear();
         self.update_target(me, view);
         Transition::CaughtUp(self.losses)

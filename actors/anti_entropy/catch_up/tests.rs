@@ -412,3 +412,58 @@ fn a_removed_shard_that_comes_back_with_the_oldest_version_is_told_that_it_is_co
         CAUGHT_UP
     );
 }
+
+/// A replica that a salvage has marked, as it is opened.
+fn clockless() -> (Completeness, CatchUp) {
+    let mut shard = Completeness::new(ShardState::Live);
+    shard.lose_clock();
+    let catch_up = CatchUp::new(Some(shard.status()));
+    (shard, catch_up)
+}
+
+#[test]
+fn a_clockless_replica_without_a_source_waits_for_an_operator_through_layout_changes() {
+    let stays = [view(&[(1, &[1])]), view(&[(1, &[1]), (2, &[1, 2, 3])])];
+    // The node starts with an outdated layout, in which it still gains the shard.
+    let has_gained = [view(&[(1, &[2]), (2, &[1])]), view(&[(2, &[1])])];
+
+    for views in [stays, has_gained] {
+        let (mut shard, mut catch_up) = clockless();
+        for view in &views {
+            assert_eq!(catch_up.layout_changed(ME, view), None);
+            assert_eq!(catch_up.end_if_accepted(shard.status(), ME, view), None);
+        }
+
+        shard.apply(Transition::LossAccepted);
+        assert_eq!(
+            catch_up.end_if_accepted(shard.status(), ME, &views[1]),
+            Some(Transition::CaughtUp(shard.status().losses))
+        );
+    }
+}
+
+#[test]
+fn a_clockless_replica_that_gains_a_shard_alone_fetches_it_from_the_older_replica() {
+    let view = view(&[(1, &[2]), (2, &[1])]);
+    let (mut shard, mut catch_up) = clockless();
+    catch_up.layout_changed(ME, &view);
+
+    assert_eq!(
+        catch_up.clone().compared(with(2, 5), ME, &view, Some(1)),
+        Some(Transition::CaughtUp(shard.status().losses))
+    );
+
+    shard.apply(Transition::LossAccepted);
+    assert_eq!(
+        catch_up.end_if_accepted(shard.status(), ME, &view),
+        Some(Transition::Gained),
+        "accepting the loss does not replace the fetch"
+    );
+}
+
+#[test]
+fn a_sole_replica_that_is_only_recovering_becomes_complete_at_once() {
+    let shard = Completeness::new(ShardState::Recovering);
+    let mut catch_up = CatchUp::new(Some(shard.status()));
+    assert_eq!(catch_up.layout_changed(ME, &view(&[(1, &[1])])), CAUGHT_UP);
+}

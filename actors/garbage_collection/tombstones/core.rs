@@ -77,7 +77,11 @@ impl Sweep {
         shard: ShardIndex,
         upto: SerialNumber,
     ) -> Result<Sweep, StoreError> {
-        let meta = shards.store().snapshot()?.shard_meta(shard)?;
+        let meta = match shards.store().snapshot()?.shard_meta(shard) {
+            // The mark of a salvage stays until the shard stores its row again.
+            Err(StoreError::Corrupt { .. }) if shards.status(shard).is_clockless() => None,
+            meta => meta?,
+        };
         let announced = meta.map_or(SerialNumber(0), |meta| meta.collected_upto);
         Ok(Sweep {
             shard,

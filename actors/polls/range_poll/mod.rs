@@ -140,7 +140,7 @@ impl ChangePages {
     ) -> Result<ChangePages, ReadError> {
         let began = router.history().mark();
         let layout = router.layout();
-        let state = if router.is_sole(&layout, partition.shard()) {
+        let state = if router.reads_alone(&layout, partition.shard())? {
             let changes = router
                 .shards()
                 .changes(partition.hash, rest.clone(), seen.clone())
@@ -170,7 +170,7 @@ impl ChangePages {
         let rest = KeyRange::all();
         let seen = SeenMarker::default();
 
-        let state = if router.is_sole(&layout, shard) {
+        let state = if router.reads_alone(&layout, shard)? {
             let since = Since::Recent(keys.iter().cloned().collect());
             let changes = Changes {
                 marker: seen.clone(),
@@ -306,7 +306,9 @@ impl ChangePages {
         let layout = router.layout();
         loop {
             match state {
-                State::Sole { reader, rest, .. } if router.is_sole(&layout, partition.shard()) => {
+                State::Sole { reader, rest, .. }
+                    if router.reads_alone(&layout, partition.shard())? =>
+                {
                     let shards = router.shards();
                     let budget = &mut PageBudget::new(PageLimits::default());
                     let readers = std::slice::from_ref(&reader.items);

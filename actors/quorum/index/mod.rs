@@ -76,7 +76,7 @@ impl IndexPages {
     /// The next entry.
     ///
     /// # Errors
-    /// [`ReadError::Unavailable`] or [`ReadError::Store`].
+    /// [`ReadError::Unavailable`], [`ReadError::DataLost`] or [`ReadError::Store`].
     pub async fn next(&mut self) -> Result<IndexEntry, ReadError> {
         loop {
             if let Some(entry) = self.step().await? {
@@ -103,7 +103,7 @@ impl IndexPages {
         match reader.proceed() {
             LocalIndexStep::Ask(range) => {
                 let layout = router.layout();
-                if ShardIndex::all().all(|shard| router.is_sole(&layout, shard)) {
+                if reads_all_alone(router, &layout)? {
                     read_own_page(router, bucket, &range, reader).await?;
                 } else {
                     let (sets, nodes) = read_sets(router, &layout);
@@ -124,6 +124,17 @@ impl IndexPages {
             LocalIndexStep::End(next) => Ok(Some(IndexEntry::End(next))),
         }
     }
+}
+
+/// Returns whether [`Router::reads_alone`] holds for every shard. Any shard may have partitions of
+/// the bucket, so one that has lost rows fails the listing.
+fn reads_all_alone(router: &Router, layout: &Layout) -> Result<bool, ReadError> {
+    for shard in ShardIndex::all() {
+        if !router.reads_alone(layout, shard)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 async fn read_own_page(

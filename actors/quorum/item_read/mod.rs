@@ -36,7 +36,7 @@ pub async fn read<T>(
 ) -> Result<(T, Sources), ReadError> {
     let layout = router.layout();
     let shard = partition.shard();
-    if router.is_sole(&layout, shard) {
+    if router.reads_alone(&layout, shard)? {
         local_replica::fetch_item(router.shards(), key)
             .done()
             .await?;

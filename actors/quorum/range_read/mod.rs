@@ -79,7 +79,7 @@ async fn read_pages(
     emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
 ) -> Result<Vec<ReadProgress>, ReadError> {
     let layout = router.layout();
-    if router.is_sole(&layout, partition.shard()) {
+    if router.reads_alone(&layout, partition.shard())? {
         local_replica::fetch_items(router.shards(), partition.hash, readers, budget)
             .done()
             .await?;

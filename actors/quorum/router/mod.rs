@@ -7,6 +7,7 @@ pub mod signals;
 pub use self::calls::{Calls, OutgoingCall};
 
 use self::signals::RemoteSubscriptions;
+use crate::error::ReadError;
 use crate::history::History;
 use crate::message::{HistoryAnswer, HistoryQuery, Message, decode};
 use bytes::Bytes;
@@ -90,7 +91,8 @@ impl Router {
     pub async fn own_history(&self, query: &HistoryQuery) -> HistoryAnswer {
         let layout = self.layout();
         let is_complete = |shard: &_| {
-            let is_readable = self.shards().may_read(*shard) || self.is_sole(&layout, *shard);
+            let is_readable =
+                self.shards().may_read(*shard) || self.reads_alone(&layout, *shard) == Ok(true);
             is_readable && layout.is_holder(self.node(), *shard)
         };
         let complete = query.shards.indexes().filter(is_complete).collect();
@@ -123,10 +125,24 @@ impl Router {
         self.runtime.spawn(task)
     }
 
-    /// Whether this node is the only replica of the shard in every live layout version. A sole
-    /// replica is read even if it lost data, because no other node has a copy.
+    /// Whether this node is the only replica of the shard in every live layout version.
     pub fn is_sole(&self, layout: &Layout, shard: ShardIndex) -> bool {
         layout.is_sole_holder(self.node, shard)
+    }
+
+    /// Returns whether a read of the shard uses only this node's store, because this node is the
+    /// only replica. Such a replica serves reads even if its disk may have been rolled back, because
+    /// no peer could ever confirm it.
+    ///
+    /// # Errors
+    /// [`ReadError::DataLost`] if the only replica is known to have lost rows. A read would return
+    /// the lost items as deleted.
+    pub fn reads_alone(&self, layout: &Layout, shard: ShardIndex) -> Result<bool, ReadError> {
+        let is_sole = self.is_sole(layout, shard);
+        if is_sole && self.shards.status(shard).is_clockless() {
+            return Err(ReadError::DataLost);
+        }
+        Ok(is_sole)
     }
 
     /// The reachable replicas that a read of the shard may ask, the nearest first, and the read

@@ -38,7 +38,7 @@ impl QuorumSubscription {
         let layout = router.layout();
         let shard = watched.shard();
         let mut subscription = QuorumSubscription::default();
-        if router.is_sole(&layout, shard) {
+        if router.reads_alone(&layout, shard)? {
             subscription.local = Some(router.shards().subscribe(watched).await?);
         } else {
             let (candidates, quorum) = router.readers(&layout, shard);

@@ -498,6 +498,7 @@ fn read_status(error: &ReadError) -> (StatusCode, &'static str) {
         ReadError::Poll(PollError::MarkerExpired) => (StatusCode::BAD_REQUEST, "SeenMarkerExpired"),
         ReadError::Poll(PollError::MarkerLost) => (StatusCode::BAD_REQUEST, "SeenMarkerLost"),
         ReadError::Unavailable
+        | ReadError::DataLost
         | ReadError::Time(_)
         | ReadError::TooLarge(_)
         | ReadError::Poll(PollError::TooMany | PollError::Stopping) => UNAVAILABLE,
@@ -510,6 +511,7 @@ fn read_message(error: &ReadError) -> String {
     match error {
         ReadError::Store(_) => "the node cannot read its store".to_owned(),
         ReadError::Unavailable
+        | ReadError::DataLost
         | ReadError::Time(_)
         | ReadError::TooLarge(_)
         | ReadError::Poll(_) => error.to_string(),
@@ -543,6 +545,7 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         | WriteError::OutOfCandidates
         | WriteError::Abandoned
         | WriteError::Yielded
+        | WriteError::DataLost
         | WriteError::TimeUnknown
         | WriteError::Unknown(_) => UNAVAILABLE,
     }

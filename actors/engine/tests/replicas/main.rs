@@ -17,6 +17,7 @@ mod incomplete;
 mod index;
 mod items;
 mod leaders;
+mod lost_rows;
 mod markers;
 mod polls;
 mod queues;

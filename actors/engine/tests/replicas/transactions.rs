@@ -36,7 +36,7 @@ fn value(text: &str) -> Value<'static> {
     Value::Bytes(text.as_bytes().to_vec().into())
 }
 
-fn add(key: &str, amount: i64) -> ItemOperation {
+pub(crate) fn add(key: &str, amount: i64) -> ItemOperation {
     operation(
         key,
         Some(ItemAction::Add {
@@ -65,7 +65,7 @@ fn enqueue(name: &str, delay_ms: u64) -> ItemOperation {
     )
 }
 
-fn lease(will_wait: bool) -> TransactionBody {
+pub(crate) fn lease(will_wait: bool) -> TransactionBody {
     TransactionBody::Take(TakeQuery {
         kind: LEASE,
         items_max: 1,
@@ -73,7 +73,7 @@ fn lease(will_wait: bool) -> TransactionBody {
     })
 }
 
-fn once(number: u8, body: TransactionBody) -> Transaction {
+pub(crate) fn once(number: u8, body: TransactionBody) -> Transaction {
     let id = TransactionId {
         time_ms: wall_now().0,
         hash: [number; 16],
