@@ -25,6 +25,7 @@ mod quotas;
 mod ranges;
 mod revocations;
 mod transactions;
+mod unreadable;
 mod unsorted;
 mod votes;
 mod watches;
