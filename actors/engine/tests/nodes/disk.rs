@@ -1,7 +1,9 @@
 //! A node's `metadata_dir`. The store lies on the simulated disk of the test kit. The small files
 //! are real ones, which the production code reads and writes in a temporary folder.
 
+use crate::damage::{self, Salvaged};
 use crate::replica::ReplicaHistory;
+use crate::run::{Promise, Run};
 use std::cell::RefCell;
 use std::fs;
 use std::path::Path;
@@ -11,7 +13,10 @@ use troupe_base::clock::WallMs;
 use troupe_engine::last_time;
 use troupe_store::journal::{JournalError, JournalHeader};
 use troupe_store::journalled::{Durability, JournalledStore};
+use troupe_store::rows::Keyspace;
+use troupe_store::salvage::{Gap, SalvageError};
 use troupe_store::{Epoch, Store};
+use troupe_test_kit::disk::damage::Damage;
 use troupe_test_kit::disk::fuse::Fuse;
 use troupe_test_kit::disk::journal::{DiskJournal, Records};
 use troupe_test_kit::disk::space::Space;
@@ -28,10 +33,11 @@ pub(crate) struct Disk {
     folder: TempDir,
     header: JournalHeader,
     journal: DiskJournal,
-    /// The tree before the first opening. Afterwards `store` has it.
+    /// The tree before the first opening, or after a salvage. Afterwards `store` has it.
     first_tree: Image,
     store: Option<Arc<DiskStore>>,
     fuse: Arc<Fuse>,
+    damage: Arc<Damage>,
     /// Set by a clean close.
     resumable: Option<Epoch>,
     /// A copy of the disk begins without it.
@@ -53,6 +59,7 @@ impl Disk {
             first_tree: Image::default(),
             store: None,
             fuse: Arc::default(),
+            damage: Arc::default(),
             resumable: None,
             history: RefCell::default(),
         }
@@ -96,7 +103,8 @@ impl Disk {
         let epoch = self.resumable.take().filter(|_| is_alone).unwrap_or(fresh);
         self.fuse = Arc::default();
         self.journal = DiskJournal::new(self.journal.left(), Arc::clone(&self.fuse));
-        let tree = DiskTree::new(self.tree(), epoch, Space::plenty(), Arc::clone(&self.fuse));
+        let tree = DiskTree::new(self.tree(), epoch, Space::plenty(), Arc::clone(&self.fuse))
+            .with_damage(Arc::clone(&self.damage));
 
         let store =
             JournalledStore::recover(tree, self.journal.clone(), self.header, Durability::Commit)?;
@@ -117,6 +125,53 @@ impl Disk {
     /// One of the next operations is done in part, and all later ones fail.
     pub(crate) fn fail_soon(&self, random: &mut Random) {
         self.fuse.arm(random.between(1, 8), random.next());
+    }
+
+    pub(crate) fn damage(&self) -> &Arc<Damage> {
+        &self.damage
+    }
+
+    /// Makes a random range of the tree unreadable.
+    pub(crate) fn damage_rows(&self, run: &Run) {
+        let gap = damage::draw_gap(&self.tree(), &mut run.random());
+        if let Some(gap) = gap {
+            run.note(format_args!("unreadable: {gap:?}"));
+            self.damage.add(gap);
+        }
+    }
+
+    /// Replaces a damaged store by its salvaged copy, with an empty journal. If the damage is in the
+    /// control plane or in the store's own metadata, the salvage may fail, and the disk is wiped.
+    pub(crate) fn salvage(&mut self, run: &Run) {
+        let gaps = self.damage.gaps();
+        let journal = DiskJournal::new(self.journal.left(), Arc::default());
+        let Salvaged { tree, marked } = match damage::salvage(run, &self.tree(), &gaps, &journal) {
+            Ok(salvaged) => salvaged,
+            Err(error) => {
+                let is_essential =
+                    |gap: &Gap| matches!(gap.keyspace, Keyspace::Control | Keyspace::Environment);
+                let is_expected =
+                    matches!(error, SalvageError::Essential(_)) && gaps.iter().any(is_essential);
+                if !is_expected {
+                    run.fail(Promise::StoreOpens, &error);
+                }
+                run.note(format_args!("the disk is wiped: {error}"));
+                run.last_loss_ms.set(Some(run.now_ms()));
+                *self = Disk::empty(run.draw(u64::MAX));
+                return;
+            }
+        };
+
+        run.note(format_args!("salvaged, with losses in {marked:?}"));
+        self.history.get_mut().salvaged(&marked);
+        let marked_ms = marked.into_iter().map(|shard| (shard, run.now_ms()));
+        run.marked_ms.borrow_mut().extend(marked_ms);
+
+        self.journal = DiskJournal::new(Records::none(self.header), Arc::default());
+        self.first_tree = tree;
+        self.store = None;
+        self.damage = Arc::default();
+        self.resumable = None;
     }
 
     pub(crate) fn set_space(&self, space: Space) {

@@ -4,7 +4,7 @@
 use crate::disk::DiskStore;
 use crate::node::id_of;
 use crate::oracle::Key;
-use crate::replica::{READABLE, stored};
+use crate::replica::{READABLE, inspect, stored};
 use crate::run::{Promise, Run};
 use std::fmt::Display;
 use troupe_causality::{Context, Dot, Item};
@@ -26,7 +26,7 @@ pub(crate) struct Answered {
 /// because the version may change during a call.
 fn is_on_quorum(run: &Run, holds: impl Fn(&DiskStore) -> bool) -> bool {
     // A disk may be lost while the answer is on its way.
-    let is_excused = |machine| machine == run.plan.unlucky && run.last_loss_ms.get().is_some();
+    let is_excused = |machine| machine == run.plan.unlucky && run.has_lost_data();
     let stores = run.stores.borrow();
     let holders = stores
         .iter()
@@ -93,7 +93,9 @@ pub(crate) fn check_outcomes(run: &Run, layout: &Layout) {
             layout.is_holder(id_of(*machine), shard) && !answered.is_known_to(store)
         });
 
-        let was_refilled = run.last_loss_ms.get().is_some_and(|ms| answered.at_ms < ms);
+        let was_refilled = run
+            .last_loss_ms_of(shard)
+            .is_some_and(|ms| answered.at_ms < ms);
         let is_refill_short = was_refilled && lacking.contains_key(&run.plan.unlucky);
         if is_refill_short || 2 * lacking.len() >= run.plan.copies() {
             run.fail(
@@ -110,7 +112,7 @@ pub(crate) fn check_outcomes(run: &Run, layout: &Layout) {
 
 impl Answered {
     fn is_known_to(&self, store: &DiskStore) -> bool {
-        let snapshot = store.snapshot().expect(READABLE);
+        let snapshot = inspect(store);
         let known = outcomes::lookup(&snapshot, partition(&self.name).shard(), self.id);
         known.expect(READABLE) != KnownOutcome::Unseen
     }
@@ -143,7 +145,7 @@ fn has_seen(store: &DiskStore, key: (&str, &str), dot: Dot) -> bool {
     if stored(store, key).covers(dot) {
         return true;
     }
-    let snapshot = store.snapshot().expect(READABLE);
+    let snapshot = inspect(store);
     let meta = snapshot
         .shard_meta(partition(key.0).shard())
         .expect(READABLE);

@@ -5,7 +5,7 @@ use crate::clients;
 use crate::disk::Disk;
 use crate::node::Node;
 use crate::plan::Scenario;
-use crate::run::Run;
+use crate::run::{Promise, Run};
 use crate::trace;
 use actix::{System, SystemRunner};
 use std::rc::Rc;
@@ -125,6 +125,9 @@ impl Machine {
             }
             node.has_exited()
         });
+        if let Some(error) = self.disk.damage().false_report() {
+            self.run.fail(Promise::NoDamageIsInvented, error);
+        }
         if has_exited == Some(true) {
             self.kill();
         }
@@ -133,6 +136,16 @@ impl Machine {
     pub(crate) fn kill(&mut self) {
         if let Some(process) = self.process.take() {
             process::simulate(Rc::clone(&process.state));
+        }
+    }
+
+    /// Stands for the background page check. If the tree has an unreadable range, the node restarts
+    /// and salvages its store.
+    pub(crate) fn restart_if_damaged(&mut self) {
+        self.disk.damage().check_all_pages();
+        if self.disk.damage().is_detected() {
+            self.kill();
+            self.start();
         }
     }
 

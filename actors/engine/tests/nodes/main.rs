@@ -7,6 +7,7 @@
 //! ```
 
 mod clients;
+mod damage;
 mod disk;
 mod durable;
 mod history;

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use troupe_base::ids::NodeId;
@@ -29,8 +30,12 @@ use troupe_store::committer::CommitterHandle;
 use troupe_store::committer::actor::CommitterActor;
 use troupe_store::{CommitError, Epoch};
 use troupe_test_engines::SlowDisk;
+use troupe_test_kit::disk::damage::Damage;
 use troupe_transport::tcp::{Tcp, TcpOptions};
 use troupe_transport::{DiskState, Environment, LinkTimeouts, PeerAddr, RpcSecret};
+
+/// How long a node may keep running after it has detected damage.
+const DAMAGED_MS_MAX: u64 = 6000;
 
 pub(crate) fn id_of(machine: usize) -> NodeId {
     static IDS: LazyLock<[NodeId; 5]> = LazyLock::new(|| {
@@ -70,11 +75,19 @@ impl Node {
         boot: u64,
         disk: &mut Disk,
     ) -> Option<Rc<Node>> {
+        if disk.damage().is_detected() {
+            disk.salvage(run);
+        }
         let had_store = store_identity::has_store(disk.folder());
-        let opened = disk.open(Epoch(run.draw(u64::MAX)), run.plan.nodes == 1);
-        let store = opened
-            .inspect_err(|error| run.fail(Promise::StoreOpens, error))
-            .ok()?;
+        let store = match disk.open(Epoch(run.draw(u64::MAX)), run.plan.nodes == 1) {
+            Ok(store) => store,
+            // The opening itself has found the damage.
+            Err(_) if disk.damage().is_detected() => return Node::spawn(run, machine, boot, disk),
+            Err(error) => {
+                run.fail(Promise::StoreOpens, error);
+                return None;
+            }
+        };
         run.stores.borrow_mut().insert(machine, Arc::clone(&store));
 
         let has_exited = Arc::new(AtomicBool::new(false));
@@ -100,6 +113,9 @@ impl Node {
         });
         actix_rt::spawn(Rc::clone(&node).serve(CommitterHandle::new(committer), had_store));
         actix_rt::spawn(Rc::clone(&node).keep_checkpointing());
+        if run.plan.damages_rows() && machine == run.plan.unlucky {
+            actix_rt::spawn(Rc::clone(&node).stop_after_damage(Arc::clone(disk.damage())));
+        }
         Some(node)
     }
 
@@ -199,6 +215,22 @@ impl Node {
             shard_threads: vec![Arbiter::current()],
             background_thread: Arbiter::current(),
         }
+    }
+
+    /// Writes all rows of the memtables to the tree.
+    pub(crate) fn checkpoint(&self) {
+        if matches!(self.store.checkpoint(), Err(CommitError::Broken(_))) {
+            self.has_exited.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Stops the node some time after a read has failed. Until then it serves what it can.
+    async fn stop_after_damage(self: Rc<Node>, damage: Arc<Damage>) {
+        while !damage.is_detected() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        self.run.pause(DAMAGED_MS_MAX).await;
+        self.stop.notify_one();
     }
 
     /// Stands for the store's thread. Its steps are small, so that crashes fall between them.

@@ -85,6 +85,9 @@ pub(crate) enum Event {
     LostDisk,
     /// The folder is replaced by a copy from the beginning of the run.
     OlderDisk,
+    /// A range of rows in the tree becomes unreadable. The node stops soon after a read has failed,
+    /// and salvages its store at its next start.
+    UnreadableRows,
     Hang,
     /// One wall clock steps by seconds or minutes and later returns, or all do together.
     WrongClock,
@@ -141,6 +144,7 @@ impl Scenario {
                 StalledDisk,
                 LostDisk,
                 OlderDisk,
+                UnreadableRows,
                 Hang,
                 WrongClock,
                 OneWayCut,
@@ -241,7 +245,10 @@ impl Workload {
 
 impl Event {
     fn loses_data(self) -> bool {
-        matches!(self, Event::LostDisk | Event::OlderDisk)
+        matches!(
+            self,
+            Event::LostDisk | Event::OlderDisk | Event::UnreadableRows
+        )
     }
 
     fn corrects_clocks(self) -> bool {
@@ -252,7 +259,7 @@ impl Event {
         use Event::*;
         match self {
             LayoutChange => 4,
-            LostDisk | OlderDisk | ClockJump | PausedMachine => 3,
+            LostDisk | OlderDisk | UnreadableRows | ClockJump | PausedMachine => 3,
             OneWayCut | Congestion | WrongMtu | LinkDropout | NodeDropout => 2,
             _ => 1,
         }
@@ -532,6 +539,12 @@ impl Plan {
 
     pub(crate) fn loses_data(&self) -> bool {
         self.episodes.iter().any(|it| it.event.loses_data())
+    }
+
+    pub(crate) fn damages_rows(&self) -> bool {
+        self.episodes
+            .iter()
+            .any(|it| it.event == Event::UnreadableRows)
     }
 
     /// Whether a node may start on a copy of its folder that no peer can confirm.

@@ -5,16 +5,26 @@ use crate::disk::DiskStore;
 use crate::node::{Node, id_of};
 use crate::oracle::{Key, numbers};
 use crate::run::{Promise, Run};
-use std::collections::BTreeMap;
-use troupe_base::ids::{ItemKey, SortKey};
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::ids::{ItemKey, ShardIndex, SortKey};
 use troupe_causality::{Context, Item};
 use troupe_integrity::audit::PartitionAudit;
 use troupe_store::partition::PartitionState;
+use troupe_store::rows::RowView;
 use troupe_store::segments::Segment;
 use troupe_store::{Snapshot, Store};
 use troupe_test_engines::partition;
 
 pub(crate) const READABLE: &str = "a store in memory can be read";
+
+/// A snapshot for an oracle. It also shows the rows that the node cannot read, because they are lost
+/// only when the store is salvaged.
+pub(crate) fn inspect(store: &DiskStore) -> impl RowView {
+    store
+        .tree()
+        .ignoring_damage(|| store.snapshot())
+        .expect(READABLE)
+}
 
 /// What one disk has held so far.
 #[derive(Default)]
@@ -32,6 +42,13 @@ struct PartitionHistory {
 }
 
 impl ReplicaHistory {
+    /// Forgets the shards that a salvage has marked. All other shards must still have their values.
+    pub(crate) fn salvaged(&mut self, marked: &BTreeSet<ShardIndex>) {
+        self.sequence = u64::MAX;
+        self.partitions
+            .retain(|name, _| !marked.contains(&partition(name).shard()));
+    }
+
     pub(crate) fn check(&mut self, run: &Run, node: &Node) {
         let sequence = node.store.last_commit().sequence;
         let Some(engine) = node.engine.get().filter(|_| sequence != self.sequence) else {
@@ -96,7 +113,7 @@ impl PartitionHistory {
 /// Compares a partition's counters and digest with its rows, and with the digest of its segment.
 pub(crate) fn audit(run: &Run, store: &DiskStore, name: &str) {
     let hash = partition(name).hash;
-    let snapshot = store.snapshot().expect(READABLE);
+    let snapshot = inspect(store);
     let mut audit = PartitionAudit::new(hash);
     while !audit.step(&snapshot, 1 << 20).expect(READABLE).is_done {}
     if let Some(report) = audit.finish().filter(|it| it.stored.state != it.counted) {
@@ -116,7 +133,7 @@ pub(crate) fn audit(run: &Run, store: &DiskStore, name: &str) {
 
 /// The counters and the digest that one store keeps of a partition.
 pub(crate) fn state(store: &DiskStore, name: &str) -> PartitionState {
-    let snapshot = store.snapshot().expect(READABLE);
+    let snapshot = inspect(store);
     let stored = snapshot.partition(partition(name).hash).expect(READABLE);
     stored.map(|it| it.state).unwrap_or_default()
 }
@@ -127,7 +144,7 @@ pub(crate) fn stored(store: &DiskStore, (name, sort_key): (&str, &str)) -> Item<
         partition: partition(name).hash,
         sort_key: SortKey::new(sort_key).expect("it is short"),
     };
-    let snapshot = store.snapshot().expect(READABLE);
+    let snapshot = inspect(store);
     snapshot
         .item(&key)
         .expect(READABLE)

@@ -15,6 +15,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::clock::WallMs;
+use troupe_base::ids::ShardIndex;
 use troupe_test_kit::random::Random;
 
 /// The true time at which every run begins: 1 January 2027.
@@ -26,6 +27,8 @@ pub(crate) enum Promise {
     NothingPanics,
     /// Also after a crash in the middle of a commit.
     StoreOpens,
+    /// No read reports a row as damaged, because no fault changes the content of a row.
+    NoDamageIsInvented,
     /// An acknowledged write is on the disks of a write quorum.
     WritesAreDurable,
     /// So is what a read, a poll or a transaction has answered, a request's outcome, and a new key.
@@ -113,6 +116,8 @@ pub(crate) struct Run {
     pub(crate) last_machine: Cell<Standing>,
     /// When the unlucky machine last lost its disk, or got an older one.
     pub(crate) last_loss_ms: Cell<Option<u64>>,
+    /// When a salvage on the unlucky machine last marked each shard as having lost data.
+    pub(crate) marked_ms: RefCell<BTreeMap<ShardIndex, u64>>,
     /// The first promise that was broken, and how.
     pub(crate) broken: OnceCell<(Promise, String)>,
     now_us: Cell<u64>,
@@ -132,6 +137,7 @@ impl Run {
             moving: Cell::new(None),
             short_sleep_end_ms: Cell::new(None),
             last_loss_ms: Cell::new(None),
+            marked_ms: RefCell::default(),
             broken: OnceCell::new(),
             now_us: Cell::new(0),
             random: RefCell::new(random),
@@ -166,6 +172,17 @@ impl Run {
         const HEARD_WITHIN_MS: u64 = 3000;
         let has_just_woken = |end_ms| (end_ms..end_ms + HEARD_WITHIN_MS).contains(&began_ms);
         self.plan.hides_on_time() && !self.short_sleep_end_ms.get().is_some_and(has_just_woken)
+    }
+
+    /// Whether the unlucky machine has lost data of any shard so far.
+    pub(crate) fn has_lost_data(&self) -> bool {
+        self.last_loss_ms.get().is_some() || !self.marked_ms.borrow().is_empty()
+    }
+
+    /// When the unlucky machine last lost data of `shard`.
+    pub(crate) fn last_loss_ms_of(&self, shard: ShardIndex) -> Option<u64> {
+        let marked_ms = self.marked_ms.borrow().get(&shard).copied();
+        self.last_loss_ms.get().max(marked_ms)
     }
 
     pub(crate) fn is_moving(&self) -> bool {

@@ -40,6 +40,9 @@ const SAMPLE: &[&str] = &[
     "--scenario Days --nodes 5 --workload Transfers --only Restart --pace usual --search 4",
     // Transactions on values that expire, and under a quota.
     "--nodes 3 --workload Locks --only Crash,WrongClock --search 2",
+    // Reads that fail, and the salvage of the store.
+    "--nodes 3 --workload Notes --only UnreadableRows,LinkDropout --search 3",
+    "--nodes 3 --workload Transfers --only UnreadableRows,Crash --search 2",
 ];
 
 #[test]

@@ -384,6 +384,18 @@ impl World {
                 machine.cut_power();
                 machine.disk = self.backups[number].copy();
             }
+            Event::UnreadableRows => {
+                // Checkpoints are slow, so most recent rows would otherwise be only in the journal.
+                if run.draw(2) == 0 {
+                    machine.enter(async |node| node.checkpoint());
+                }
+                machine.disk.damage_rows(run);
+                // Clients overwrite most values within seconds, so only a prompt salvage is likely
+                // to lose values that are still alive.
+                if run.draw(2) == 0 {
+                    machine.restart_if_damaged();
+                }
+            }
             Event::MovedFolder => machine.disk = machine.disk.copy(),
             Event::LayoutChange => {
                 machine.with_engine(|engine| {
@@ -421,6 +433,10 @@ impl World {
                 }
                 TornWrite => {
                     machine.cut_power();
+                    machine.start();
+                }
+                UnreadableRows => {
+                    machine.restart_if_damaged();
                     machine.start();
                 }
                 Hang | Sleep => machine.resume(),

@@ -1,9 +1,11 @@
-//! The tree behind the journal. It can fill up, fail, and run a hook just before a reader takes a
-//! view.
+//! The tree behind the journal. It can fill up, fail, have unreadable ranges, and run a hook just
+//! before a reader takes a view.
 
+use super::damage::{Damage, DamagedView};
 use super::fuse::{Done, Fuse, failed};
 use super::space::Space;
 use crate::store::{Image, MemorySnapshot, MemoryTree};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use troupe_store::rows::{Keyspace, RowChange};
 use troupe_store::tree::{SpaceNeed, Tree};
@@ -15,6 +17,9 @@ pub struct DiskTree {
     rows: MemoryTree,
     space: Mutex<Space>,
     fuse: Arc<Fuse>,
+    damage: Arc<Damage>,
+    /// Set during [`DiskTree::ignoring_damage`].
+    ignores_damage: AtomicBool,
     meanwhile: Mutex<Option<Hook>>,
     /// The rows before the first failed transaction. As in LMDB, only the next opening finds what
     /// that one has stored.
@@ -27,9 +32,25 @@ impl DiskTree {
             rows: MemoryTree::from_image(image, epoch),
             space: Mutex::new(space),
             fuse,
+            damage: Arc::default(),
+            ignores_damage: AtomicBool::new(false),
             meanwhile: Mutex::new(None),
             before_failure: OnceLock::new(),
         }
+    }
+
+    /// Makes the reads and transactions fail that touch a range of `damage`.
+    #[must_use]
+    pub fn with_damage(self, damage: Arc<Damage>) -> DiskTree {
+        DiskTree { damage, ..self }
+    }
+
+    /// Runs `inspect`. The views that it takes can read every row, and detect no damage.
+    pub fn ignoring_damage<T>(&self, inspect: impl FnOnce() -> T) -> T {
+        self.ignores_damage.store(true, Ordering::Relaxed);
+        let result = inspect();
+        self.ignores_damage.store(false, Ordering::Relaxed);
+        result
     }
 
     pub fn image(&self) -> Image {
@@ -51,21 +72,31 @@ impl DiskTree {
 }
 
 impl Tree for DiskTree {
-    type View<'t> = MemorySnapshot;
+    type View<'t> = DamagedView;
 
-    fn view(&self) -> Result<MemorySnapshot, StoreError> {
+    fn view(&self) -> Result<DamagedView, StoreError> {
         let meanwhile = lock(&self.meanwhile).take();
         if let Some(meanwhile) = meanwhile {
             meanwhile();
         }
-        self.before_failure
+        let rows = self
+            .before_failure
             .get()
             .cloned()
-            .map_or_else(|| self.rows.view(), Ok)
+            .map_or_else(|| self.rows.view(), Ok)?;
+        let damage = match self.ignores_damage.load(Ordering::Relaxed) {
+            true => Arc::default(),
+            false => Arc::clone(&self.damage),
+        };
+        Ok(DamagedView { rows, damage })
     }
 
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError> {
         let rows: Vec<RowChange<'_>> = rows.collect();
+        for row in &rows {
+            self.damage.check_key(row.keyspace, row.key)?;
+        }
+
         // The environment's own rows are updated in place and need no space.
         let taking = rows
             .iter()
