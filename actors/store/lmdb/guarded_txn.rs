@@ -1,7 +1,8 @@
 //! An LMDB write transaction that verifies each page before LMDB reads it.
 //!
 //! LMDB may crash on a damaged page, and a damaged free list makes it overwrite live pages. This
-//! module prevents both. It does not have to be complete to keep the rows correct, because
+//! module predicts which pages LMDB will read. The prediction can miss a page if many deletions make
+//! LMDB merge several pages in a row. The rows stay correct even then, because
 //! [`commit_check`](super::commit_check) checks the result of each commit.
 
 use super::cursor::Cursor;

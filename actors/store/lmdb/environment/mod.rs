@@ -482,10 +482,11 @@ impl From<io::Error> for WriteError {
 
 impl From<heed::Error> for WriteError {
     fn from(error: heed::Error) -> WriteError {
-        use heed::MdbError::{Corrupted, CursorFull, MapFull, PageNotFound};
+        use heed::MdbError::{Corrupted, CursorFull, MapFull, PageFull, PageNotFound, Problem};
         match error {
             heed::Error::Mdb(MapFull) => WriteError::MapFull,
-            heed::Error::Mdb(Corrupted | PageNotFound | CursorFull) => {
+            // LMDB reports these if it meets a damaged page that `GuardedTxn` has not verified.
+            heed::Error::Mdb(Corrupted | PageNotFound | CursorFull | PageFull | Problem) => {
                 Damage::new(format!("LMDB reports {error}")).into()
             }
             error => WriteError::Failed(error),
