@@ -45,7 +45,7 @@ impl<'m, K: AsRef<[u8]>> Cursor<'m, K> {
     }
 
     /// Skips the rest of the current leaf, and returns the next leaf.
-    pub(super) fn next_leaf(&mut self) -> Result<Option<Page<'m>>, Damage> {
+    fn next_leaf(&mut self) -> Result<Option<Page<'m>>, Damage> {
         self.leaf = None;
         self.descend().inspect_err(|_| self.path.clear())?;
         Ok(self.leaf.as_ref().map(|(leaf, _)| *leaf))

@@ -1,28 +1,42 @@
 //! An LMDB write transaction that verifies each page before LMDB reads it.
 //!
 //! LMDB may crash on a damaged page, and a damaged free list makes it overwrite live pages. This
-//! module predicts which pages LMDB will read. The prediction can miss a page if many deletions make
-//! LMDB merge several pages in a row. The rows stay correct even then, because
-//! [`commit_check`](super::commit_check) checks the result of each commit.
+//! module therefore predicts which pages LMDB will read:
+//!
+//! * Each change reads the path from the root to its row.
+//! * The deletion of a leaf's last row reads the path to the next leaf.
+//! * A deletion that leaves its leaf underfilled *rebalances* the leaf: LMDB takes a row from an
+//!   adjacent leaf, or merges the two leaves.
+//! * A merge can leave the parent with one child, and the parent is then rebalanced in the same way.
+//!   To find the new separator key, LMDB reads the leftmost leaf below the branches involved.
+//!
+//! The prediction uses the tree as it was before the transaction, so it can miss a page if one
+//! transaction both splits and merges the same branches. [`commit_check`](super::commit_check) does
+//! not rely on the prediction.
 
 use super::cursor::Cursor;
 use super::databases::{Databases, RowTable};
 use super::environment::{SealedCommit, WriteError};
-use super::page::{Link, StoredValue};
+use super::page::{Link, Page, StoredValue};
 use super::page_map::{Pages, Position};
 use crate::Damage;
 use crate::rows::{Keyspace, RowChange};
 use heed::{PutFlags, RwTxn};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// After a deletion, LMDB rebalances a leaf that is less than a quarter full. The estimate here is
-/// not exact, so a leaf counts as underfilled below one part in this many.
+/// After a deletion, LMDB rebalances a leaf that is filled to less than one part in this many.
+const LMDB_UNDERFILLED_PARTS: usize = 4;
+
+/// The same limit for the estimates of this module, with a margin.
 const UNDERFILLED_PARTS: usize = 3;
 
-/// The leaves on each side of an underfilled leaf that are verified. LMDB takes rows from one
-/// neighbour, and may reach the next one after it has merged the two leaves.
+/// The pages on each side of a page that are verified before it is rebalanced. LMDB takes rows from
+/// one neighbour, and may reach the next one after it has merged the two pages.
 const NEIGHBOURS: usize = 2;
+
+/// An upper bound of the bytes that a row takes in its leaf besides its key and its value.
+const ROW_OVERHEAD_BYTES: usize = 16;
 
 pub(super) struct GuardedTxn<'t, 'e> {
     txn: &'t mut RwTxn<'e>,
@@ -30,14 +44,28 @@ pub(super) struct GuardedTxn<'t, 'e> {
     /// The commit on which the transaction builds.
     before: &'t SealedCommit,
     pages: Pages<'t>,
-    /// The leaves of `before` that the transaction has changed, by page number.
+    /// The leaves of `before` that the transaction may have changed, by page number.
     leaves: BTreeMap<u64, ChangedLeaf>,
+    /// The pages of `before` whose neighbours have been verified.
+    rebalanceable: BTreeSet<u64>,
 }
 
+/// Lower bounds of a leaf's used and free bytes. Both are 0 if LMDB may have split the leaf or taken
+/// rows from it.
+#[derive(Default)]
 struct ChangedLeaf {
-    /// The bytes of the rows that the transaction has not touched.
-    untouched_bytes: usize,
-    has_verified_neighbours: bool,
+    used_bytes: usize,
+    free_bytes: usize,
+}
+
+/// A walk over the pages of one height, from `start` towards one end of the tree.
+struct NeighbourWalk<'k> {
+    start: Link,
+    /// A key below `start`.
+    key: &'k [u8],
+    is_descending: bool,
+    /// The number of neighbours that the walk has yet to verify.
+    remaining: usize,
 }
 
 impl<'t, 'e> GuardedTxn<'t, 'e> {
@@ -54,6 +82,7 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
             before,
             pages,
             leaves: BTreeMap::new(),
+            rebalanceable: BTreeSet::new(),
         }
     }
 
@@ -74,9 +103,10 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
             && let Some(stored) = table.get(self.txn, row.key)?
             && stored.len() > value.len()
         {
-            self.verify_neighbours(place)?;
+            self.verify_for_deletion(place)?;
             table.delete(self.txn, row.key)?;
         }
+        self.record_growth(place, row.key, value);
         Ok(table.put(self.txn, row.key, value)?)
     }
 
@@ -86,7 +116,8 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         key: &[u8],
         value: &[u8],
     ) -> Result<(), WriteError> {
-        self.verify_path(keyspace, key)?;
+        let place = self.verify_path(keyspace, key)?;
+        self.record_growth(place, key, value);
         Ok(self.table(keyspace).put(self.txn, key, value)?)
     }
 
@@ -97,14 +128,15 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         key: &[u8],
         value: &[u8],
     ) -> Result<(), WriteError> {
-        self.verify_path(keyspace, key)?;
+        let place = self.verify_path(keyspace, key)?;
+        self.record_growth(place, key, value);
         let table = self.table(keyspace);
         Ok(table.put_with_flags(self.txn, PutFlags::APPEND, key, value)?)
     }
 
     pub(super) fn delete(&mut self, keyspace: Keyspace, key: &[u8]) -> Result<(), WriteError> {
         let place = self.verify_path(keyspace, key)?;
-        self.verify_neighbours(place)?;
+        self.verify_for_deletion(place)?;
         self.table(keyspace).delete(self.txn, key)?;
         Ok(())
     }
@@ -161,13 +193,13 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         let place = self.pages.locate(root, key)?;
         let changed = self.leaves.entry(place.leaf.link().page);
         let changed = changed.or_insert_with(|| ChangedLeaf {
-            untouched_bytes: place.leaf.used_bytes(),
-            has_verified_neighbours: false,
+            used_bytes: place.leaf.used_bytes(),
+            free_bytes: place.leaf.free_bytes(),
         });
 
         if place.has_key(key) {
             let row_bytes = place.leaf.row_bytes(place.node);
-            changed.untouched_bytes = changed.untouched_bytes.saturating_sub(row_bytes);
+            changed.used_bytes = changed.used_bytes.saturating_sub(row_bytes);
             // LMDB reads from the first overflow page how many pages it must free.
             if let StoredValue::Overflow { first, .. } = place.value()? {
                 self.pages.allocated_pages(first)?;
@@ -176,26 +208,88 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         Ok(Some(place))
     }
 
-    /// Verifies the leaves beside `place` if a deletion there may make LMDB rebalance them.
-    fn verify_neighbours(&mut self, place: Option<Position<'t>>) -> Result<(), Damage> {
+    /// Records that a row is about to be written at `place`, which may split the leaf.
+    fn record_growth(&mut self, place: Option<Position<'t>>, key: &[u8], value: &[u8]) {
+        let Some(place) = place else { return };
+        let changed = self.leaves.entry(place.leaf.link().page).or_default();
+        let row_bytes = key.len() + value.len() + ROW_OVERHEAD_BYTES;
+        match changed.free_bytes.checked_sub(row_bytes) {
+            Some(free_bytes) => changed.free_bytes = free_bytes,
+            None => *changed = ChangedLeaf::default(),
+        }
+    }
+
+    /// Verifies the pages besides its path that LMDB may read to delete the row at `place`.
+    fn verify_for_deletion(&mut self, place: Option<Position<'t>>) -> Result<(), Damage> {
         let Some(place) = place else { return Ok(()) };
-        let Some(changed) = self.leaves.get_mut(&place.leaf.link().page) else {
+        let last = place.leaf.nodes() - 1;
+        if place.node >= last {
+            let bounds = (Bound::Excluded(place.leaf.key(last)), Bound::Unbounded);
+            let mut rows = Cursor::new(self.pages, self.root_above(place), bounds, false);
+            rows.next().transpose()?;
+        }
+
+        let leaf = place.leaf.link().page;
+        let used_bytes = self.leaves.get(&leaf).map_or(0, |leaf| leaf.used_bytes);
+        let may_be_underfilled = used_bytes < self.pages.page_bytes() / UNDERFILLED_PARTS;
+        if may_be_underfilled && !self.rebalanceable.contains(&leaf) {
+            self.verify_neighbours(place)?;
+        }
+        Ok(())
+    }
+
+    /// Verifies the neighbours of the leaf of `place`, and those of each branch above the leaf.
+    fn verify_neighbours(&mut self, place: Position<'t>) -> Result<(), Damage> {
+        let Some(root) = self.root_above(place) else {
             return Ok(());
         };
-        let is_underfilled = changed.untouched_bytes < self.pages.page_bytes() / UNDERFILLED_PARTS;
-        if !is_underfilled || changed.has_verified_neighbours {
+
+        let root = self.pages.page(root)?;
+        let key = place.leaf.key(0);
+        let mut page = root;
+        while !page.is_leaf() {
+            page = self.pages.page(page.child(page.node_of(key)))?;
+            if !self.rebalanceable.insert(page.link().page) {
+                continue;
+            }
+            for is_descending in [false, true] {
+                let mut walk = NeighbourWalk {
+                    start: page.link(),
+                    key,
+                    is_descending,
+                    remaining: NEIGHBOURS,
+                };
+                self.walk_below(root, &mut walk)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Verifies the pages of `walk` that lie below `page`, and the leftmost leaf below each of them.
+    fn walk_below(&mut self, page: Page<'t>, walk: &mut NeighbourWalk<'_>) -> Result<(), Damage> {
+        if page.link().height > walk.start.height {
+            // Beyond the key's own path, this is the first node in the direction of the walk.
+            let mut node = Some(page.node_of(walk.key));
+            while let Some(at) = node.filter(|at| *at < page.nodes() && walk.remaining > 0) {
+                self.walk_below(self.pages.page(page.child(at))?, walk)?;
+                node = at.checked_add_signed(if walk.is_descending { -1 } else { 1 });
+            }
             return Ok(());
         }
-        changed.has_verified_neighbours = true;
 
-        let own_key = Bound::Included(place.leaf.key(0));
-        for (bounds, is_descending) in [
-            ((own_key, Bound::Unbounded), false),
-            ((Bound::Unbounded, own_key), true),
-        ] {
-            // The cursor's first leaf is the leaf of `place`.
-            let mut leaves = Cursor::new(self.pages, self.root_above(place), bounds, is_descending);
-            (0..=NEIGHBOURS).try_for_each(|_| leaves.next_leaf().map(drop))?;
+        if page.is_leaf() {
+            self.leaves.insert(page.link().page, ChangedLeaf::default());
+        }
+        // If LMDB merges a leaf with a nearly empty neighbour, the result may be underfilled again.
+        let is_nearly_empty =
+            page.is_leaf() && page.used_bytes() < self.pages.page_bytes() / LMDB_UNDERFILLED_PARTS;
+        if walk.start != page.link() && !is_nearly_empty {
+            walk.remaining -= 1;
+        }
+
+        let mut leftmost = page;
+        while !leftmost.is_leaf() {
+            leftmost = self.pages.page(leftmost.child(0))?;
         }
         Ok(())
     }

@@ -250,6 +250,11 @@ impl<'m> Page<'m> {
         2 * self.nodes + self.bytes.len().saturating_sub(nodes_at)
     }
 
+    /// The bytes that are available for further nodes and their slots.
+    pub(super) fn free_bytes(&self) -> usize {
+        (self.bytes.len() - HEADER_BYTES).saturating_sub(self.used_bytes())
+    }
+
     /// The bytes that one node of a leaf and its slot take.
     pub(super) fn row_bytes(&self, node: usize) -> usize {
         let value_bytes = match self.value(node) {

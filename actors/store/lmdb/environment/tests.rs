@@ -1,6 +1,7 @@
 //! Damage that strikes between the steps of a commit, where no test outside this module can reach.
 
 use super::*;
+use crate::lmdb::packing;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use std::collections::BTreeMap;
@@ -12,7 +13,11 @@ type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// Long keys, so that a few hundred rows make a tree of four levels.
 fn key(number: u16) -> Vec<u8> {
-    [&number.to_be_bytes()[..], &[b'k'; 600]].concat()
+    [
+        &number.to_be_bytes()[..],
+        &vec![b'k'; 300 + usize::from(number) * 37 % 900],
+    ]
+    .concat()
 }
 
 fn row_changes(changes: &Changes) -> Vec<RowChange<'_>> {
@@ -46,7 +51,7 @@ fn commit_unsealed(env: &Environment, changes: &Changes) {
 
 fn filled(dir: &Path) -> (Environment, Rows) {
     let env = Environment::create(dir, 64 << 20, Some(PAGE_BYTES)).unwrap();
-    let value = |number: u16| vec![number as u8; if number % 9 == 0 { 5000 } else { 50 }];
+    let value = |number: u16| vec![number as u8; if number.is_multiple_of(9) { 5000 } else { 50 }];
     let rows: Rows = (0..150)
         .map(|number| (key(2 * number), value(number)))
         .collect();
@@ -69,19 +74,56 @@ fn assert_has(env: &Environment, expected: &Rows) {
     assert!(keys.eq(expected.keys()));
 }
 
-/// A run of deletions, which rebalances branches, and a few new rows.
+/// Runs of deletions, which rebalance branches, and runs of new rows, which split them.
 fn changes() -> impl Strategy<Value = Changes> {
-    let added = prop::collection::btree_map(0..300_u16, 0..6000_usize, 0..5);
-    (0..300_u16, 1..120_u16, added).prop_map(|(first, count, added)| {
-        let removed = (first..first + count).map(|number| (key(number), None));
-        let added = added
-            .into_iter()
-            .map(|(number, bytes)| (key(number), Some(vec![1; bytes])));
-        removed.chain(added).collect()
+    let value_bytes =
+        prop_oneof![3 => Just(None), 1 => (0..1400_usize).prop_map(Some), 1 => Just(Some(6000))];
+    let run = (0..300_u16, 1..120_usize, 1..4_usize, value_bytes);
+    prop::collection::vec(run, 1..6).prop_map(|runs| {
+        let changes = runs.into_iter().flat_map(|(first, count, step, bytes)| {
+            let keys = (first..).step_by(step).take(count).map(key);
+            keys.map(move |key| (key, bytes.map(|bytes| vec![1; bytes])))
+        });
+        changes.collect()
     })
 }
 
+/// Applies `changes` in a transaction that is then aborted. Returns the page that has failed its
+/// checksum, or `None` if LMDB has applied all changes.
+fn first_rejected_page(env: &Environment, changes: &Changes) -> Option<usize> {
+    let changes = row_changes(changes);
+    let aborted = env.commit(&changes, |txn| {
+        packing::apply(txn, &changes)?;
+        Err(WriteError::MapFull)
+    });
+    let text = match aborted {
+        Err(WriteError::MapFull) => return None,
+        Err(WriteError::Damaged(damage)) => damage.to_string(),
+        other => panic!("{other:?}"),
+    };
+    assert!(text.ends_with("fails its checksum"), "{text}");
+    text.split(' ').nth(1).map(|page| page.parse().unwrap())
+}
+
 proptest! {
+    /// All pages are zeroed, and a page is restored only after the transaction has tried to verify
+    /// it. So LMDB fails or crashes if it reads any other page.
+    #[test]
+    fn lmdb_reads_only_verified_pages(earlier in changes(), changes in changes()) {
+        let dir = tempfile::tempdir().unwrap();
+        let (env, _) = filled(dir.path());
+        commit(&env, &earlier).unwrap();
+        let intact = fs::read(dir.path().join(data_file::NAME)).unwrap();
+        let first_page_at = META_PAGES as usize * PAGE_BYTES;
+        let zeros = vec![0; intact.len() - first_page_at];
+        env.data.write_all_at(&zeros, first_page_at as u64).unwrap();
+
+        while let Some(page) = first_rejected_page(&env, &changes) {
+            let at = page * PAGE_BYTES;
+            env.data.write_all_at(&intact[at..at + PAGE_BYTES], at as u64).unwrap();
+        }
+    }
+
     /// The kernel may evict a page that LMDB has written, and the disk may return other bytes.
     #[test]
     fn a_page_that_changes_before_it_gets_its_checksum_is_not_sealed(
