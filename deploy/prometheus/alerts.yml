@@ -132,3 +132,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} lost data and still waits for other replicas"
+      - alert: TroupeStoreSalvaged
+        # A node can repair itself between two scrapes, so its alarm `store_damaged` may never be seen.
+        expr: troupe_store_salvages > min_over_time(troupe_store_salvages[1d])
+        labels: {severity: warning}
+        annotations:
+          summary: "The store of {{ $labels.instance }} was damaged within the last day: check its disk"

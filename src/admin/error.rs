@@ -114,6 +114,9 @@ pub(super) enum AdminError {
         endpoint: &'static str,
         method: String,
     },
+    /// An operation on this node's files failed.
+    #[error("{0}")]
+    Disk(String),
     #[error(transparent)]
     Replicas(#[from] ReadError),
     #[error(transparent)]
@@ -130,6 +133,7 @@ impl AdminError {
             AdminError::Backup(BackupError::Unavailable(_))
             | AdminError::ShareUsedUp
             | AdminError::CutOff
+            | AdminError::Disk(_)
             | AdminError::Replicas(_)
             | AdminError::Time(_)
             | AdminError::Write(_) => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),

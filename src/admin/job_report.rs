@@ -148,6 +148,7 @@ finding_kinds! {
     "critical" {
         StoreMissing = "store_missing",
         Duplicate = "duplicate",
+        StoreDamaged = "store_damaged",
         NotServed = "not_served",
         CutOff = "cut_off",
         WrongSecret = "wrong_secret",

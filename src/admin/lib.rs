@@ -47,7 +47,7 @@ pub use guesses::GuessQueues;
 pub use handlers::{is_scope, json_calls, path_of};
 pub(crate) use in_process::{CallFailure, InProcessClient};
 pub use job_report::{Finding, FindingKind, JobReport};
-pub use model::{BucketUsage, LocalAnswer, LocalCall, LocalServing};
+pub use model::{BucketUsage, LocalAnswer, LocalCall, LocalOtherReplicas, LocalServing};
 pub use running_node::{
     BucketRead, NodeIdentity, NodeStatus, PeerInfo, PeerLiveness, Program, RunningNode,
     ShardAvailability, StoredData, VariableError, hostname,

@@ -68,6 +68,7 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
             pollers: node.status().pollers
         })),
         LocalCall::GetServing => Ok(json!(node.status().serving)),
+        LocalCall::ConfirmReplicas { of } => node.confirm_replicas(of).map(|nodes| json!(nodes)),
         LocalCall::GetWorkerVariable(LocalGetWorkerVariableRequest { variable }) => {
             variables(&**node, variable)
         }
@@ -117,6 +118,7 @@ pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalA
         | LocalCall::ListFindings
         | LocalCall::GetPollers
         | LocalCall::GetServing
+        | LocalCall::ConfirmReplicas { .. }
         | LocalCall::GetTraffic
         | LocalCall::ListRecentRequests => return answer(admin, call).await,
     };

@@ -4,7 +4,8 @@
 use super::job_report::JobReport;
 use super::model::{
     BucketUsage, DiskReadsResp, FreeSpaceResp, LinkResp, ListLargestPartitionsResponse,
-    LocalAnswer, LocalCall, LocalServing, MemoryResp, PartitionConflicts, RepairType,
+    LocalAnswer, LocalCall, LocalOtherReplicas, LocalServing, MemoryResp, PartitionConflicts,
+    RepairType,
 };
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
@@ -49,6 +50,13 @@ pub trait RunningNode: Send + Sync + 'static {
 
     /// The counts since the start.
     fn disk_reads(&self) -> DiskReadsResp;
+
+    /// Handles [`LocalCall::ConfirmReplicas`]. The error says why the node `of` must keep its store.
+    fn confirm_replicas(&self, of: NodeId) -> Result<LocalOtherReplicas, String>;
+
+    /// Moves the old files of a salvaged store to directories that the node never deletes, and
+    /// returns their paths. Blocks until the change is durable.
+    fn keep_damaged_files(&self) -> Result<Vec<String>, String>;
 
     /// Lets the node take part in quorums again, regardless of the data that it lost. Returns why
     /// it was excluded.

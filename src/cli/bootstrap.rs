@@ -24,10 +24,18 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// need not suit the network.
 const TURN: Duration = Duration::from_secs(2);
 
-/// Returns once the cluster has a layout and its default bucket and key.
-pub(super) async fn bootstrap(config: &Config, control: Control, node: NodeId, defaults: Defaults) {
+/// Returns once the cluster has a layout and its default bucket and key. Unless the node
+/// `may_found_cluster`, it only waits for the layout, and offers no role for a first one.
+pub(super) async fn bootstrap(
+    config: &Config,
+    control: Control,
+    node: NodeId,
+    defaults: Defaults,
+    may_found_cluster: bool,
+) {
     let role = role_of_disk(&config.metadata_dir, &config.bootstrap);
     let expect = config.bootstrap.expect.map(std::num::NonZero::get);
+    let expect = expect.filter(|_| may_found_cluster);
     let mut last_error = String::new();
     let mut complete_since = None;
     loop {
@@ -38,7 +46,7 @@ pub(super) async fn bootstrap(config: &Config, control: Control, node: NodeId, d
                     .await
                     .map(|()| false)
             }
-            // The operator creates the layout.
+            // The layout comes from the operator, or from the cluster that this node belongs to.
             (false, None) => Ok(false),
         };
 

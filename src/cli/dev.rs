@@ -4,7 +4,7 @@ use super::error::CliError;
 use super::report::print;
 use crate::logging;
 use crate::provision;
-use crate::provision::Credentials;
+use crate::provision::{Credentials, ProvisionError};
 use clap::Args;
 use k2v_client::ConnectionUrl;
 use std::fs;
@@ -125,6 +125,9 @@ fn config_text(args: &DevArgs, file: &Path) -> io::Result<String> {
 }
 
 async fn provision(config: &Config, node: &Node) -> Result<Credentials, CliError> {
+    if !node.may_found_cluster && !node.control.snapshot().layout.is_assigned() {
+        return Err(ProvisionError::StoreReplaced.into());
+    }
     let factor = config.replication_factor.get();
     provision::single_node_layout(&node.control, node.id, factor, &config.metadata_dir).await?;
     Ok(provision::development(&node.control, &BUCKET.parse()?, &KEY_NAME.parse()?).await?)

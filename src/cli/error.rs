@@ -9,6 +9,7 @@ use troupe_control::NameError;
 use troupe_garage::GarageError;
 use troupe_node::NodeError;
 use troupe_node::identity::IdentityError;
+use troupe_store::DAMAGE_ADVICE;
 use troupe_transport::PeerAddr;
 
 /// Why a command fails. Exit codes: 1 the node refused or failed, 2 the command or the
@@ -38,6 +39,19 @@ pub(super) enum CliError {
     WhichDeleted { name: String, count: usize },
     #[error(transparent)]
     Node(#[from] NodeError),
+    #[error(
+        "the store is still damaged after {restarts} restarts in a row: {damage}. The disk is probably failing, full or \
+         read-only: check it and the kernel log. Then start the node again on a sound disk, or {DAMAGE_ADVICE}"
+    )]
+    RepeatedDamage { damage: String, restarts: u32 },
+    #[error(
+        "the store is damaged: {damage}. The node cannot restart itself ({source}): start it again to have the store \
+         salvaged, or {DAMAGE_ADVICE}"
+    )]
+    Restart {
+        damage: String,
+        source: std::io::Error,
+    },
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]

@@ -36,6 +36,7 @@ mod remote;
 mod repair;
 mod replace;
 mod report;
+mod restart;
 mod search;
 mod server;
 mod status;
@@ -283,8 +284,10 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
 
     let report = match cli.command {
         Command::Dev(_) if remote.is_some() => Err(RemoteError::LocalCommand.into()),
-        Command::Dev(args) => return dev::run(args, program).await,
-        Command::Server(args) => return server::run(load_as_owner()?, args, program).await,
+        Command::Dev(args) => return restart::after_damage(dev::run(args, program)).await,
+        Command::Server(args) => {
+            return restart::after_damage(server::run(load_as_owner()?, args, program)).await;
+        }
         Command::Node(node::NodeCommand::Id) if remote.is_none() => node::id_from_files(&load()?),
         Command::Node(node::NodeCommand::Init) if remote.is_none() => {
             node::id_from_files(&Config {
@@ -305,6 +308,9 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         Command::Meta(meta::MetaCommand::Snapshot { all }) => meta::snapshot(&client()?, all).await,
         Command::Meta(meta::MetaCommand::NewCluster { yes }) => {
             meta::new_cluster(&load_as_owner()?, yes).await
+        }
+        Command::Meta(meta::MetaCommand::RebuildChecksums { yes }) => {
+            meta::rebuild_checksums(&load_as_owner()?, yes)
         }
         Command::Backup(command) => backup::run(&client, command, cli.quiet).await,
         Command::Garage(command) => garage::run(&client()?, command, cli.quiet).await,
@@ -395,6 +401,7 @@ mod tests {
             "meta snapshot",
             "meta snapshot --all",
             "meta new-cluster --yes",
+            "meta rebuild-checksums --yes",
             "bucket delete --yes photos",
             "bucket alias --local GK0 photos mine",
             "bucket unalias --local GK0 mine",

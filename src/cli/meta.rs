@@ -15,6 +15,14 @@ use troupe_node::NewClusterPlan;
 const INCOMPLETE: &str = "warning: a snapshot has only one node's data. In a cluster it may lack acknowledged writes, \
                           above all after the node was down. `troupe backup create` backs up all of them.";
 
+/// The warning that an operator must confirm for `rebuild-checksums`.
+const REBUILD_WARNING: &str = "\
+This command computes new checksums from the pages of `data.mdb` as they are now, so it trusts that file. The next start
+checks every row, but it may not notice a page that is missing or outdated. In a cluster, the node would then delete the
+missing items on the other replicas too. If those replicas are intact, start them and this node instead: it then fetches
+its data from them. If you have a recent snapshot, restore it instead.
+Rebuild the checksums?";
+
 #[derive(Debug, Subcommand)]
 pub(super) enum MetaCommand {
     /// Take a snapshot of a running node: a folder that the node can be started with
@@ -33,6 +41,16 @@ pub(super) enum MetaCommand {
     /// Buckets, keys and grants are kept. The nodes of the old cluster are refused, and new nodes
     /// join as usual.
     NewCluster {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Recompute the page checksums of this stopped node, trusting the present content of its store
+    ///
+    /// Use it only if the node does not start because `data.sums` is missing or damaged, and it can
+    /// neither fetch its data from other nodes nor be restored. The next start checks every row,
+    /// and needs disk space for a copy of the store.
+    RebuildChecksums {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -102,4 +120,16 @@ pub(super) async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<R
          troupe layout apply --version {next_version}"
     );
     Ok(Report::new(&answer, text).short(node))
+}
+
+pub(super) fn rebuild_checksums(config: &Config, is_confirmed: bool) -> Result<Report, CliError> {
+    confirm(is_confirmed, REBUILD_WARNING)?;
+    troupe_node::rebuild_checksums(config)?;
+
+    let dir = config.metadata_dir.display().to_string();
+    let text = format!(
+        "The checksums in {dir} now match the present content of `data.mdb`. Start the node: it \
+         first checks every row, and copies the valid rows into a new file. Then run `troupe status`."
+    );
+    Ok(Report::new(&json!({ "metadataDir": dir }), text))
 }

@@ -48,6 +48,10 @@ pub(crate) enum ProvisionError {
          it. It is part of the image's default command"
     )]
     HasPeers,
+    #[error(
+        "this node has replaced its damaged store, and must fetch its data from its cluster: start it with `troupe server`"
+    )]
+    StoreReplaced,
     /// The ids of nodes that have offered a role through others.
     #[error(
         "this node has no link with {0}. Of every two nodes, one must reach the other's `rpc_public_addr`: behind NAT, forward \

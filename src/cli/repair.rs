@@ -35,15 +35,16 @@ enum Repair {
     Rebalance,
     /// Abort the comparisons and repairs of replicas in progress, and restart them
     ClearResyncQueue,
-    /// Read every row, replace damaged rows from the other replicas, and do what `recount` does
+    /// Verify every page of the store, and do what `recount` does; on damage, the node restarts and
+    /// repairs itself
     Scrub(RepairOrder),
     /// Verify counters and digests against the rows, and correct them
     Recount(RepairOrder),
     /// Rewrite the store's file without its free space; the node uses the new file after its next
     /// stop
     Compact(RepairOrder),
-    /// Let this node take part in reads again after a data loss, although it was not compared with
-    /// all other replicas
+    /// Let this node serve reads again after it has lost data, although it could not fetch that data
+    /// from other replicas
     LostData,
     /// Confirm that the clock is right after a jump or a long stop, so that expired values are
     /// deleted at once, and no revocation, time to live or job stays dated in the future
@@ -88,6 +89,7 @@ other replica. This command ends the wait. Data that no running replica holds is
 were acknowledged by this node and by one that is down; deletions, so that deleted items come back; and changes of
 buckets and keys, so that a deleted key is valid again. All of it is repaired if those nodes return with their data.
 Use this command only if they will not. It also revokes all temporary credentials, because revocations may be missing.
+If damage to the store has destroyed rows that have no other replica, their items count as absent from then on.
 End the wait?";
 
 pub(super) async fn run(
@@ -110,12 +112,18 @@ pub(super) async fn run(
         Repair::LostData => {
             confirm(args.yes, DATA_LOSS_WARNING)?;
             let accepted: AcceptDataLossResponse = client.post("AcceptDataLoss", &[], &()).await?;
-            let text = match &accepted.was_waiting {
+            let mut text = match &accepted.was_waiting {
                 Some(reason) => format!("The wait is over. It was: {reason}."),
                 None => {
                     "This node votes in reads already: there was nothing to wait for.".to_owned()
                 }
             };
+            for dir in &accepted.kept_directories {
+                text += &format!(
+                    "\nThe damaged files and the report on them are kept in {dir}. Remove that \
+                     directory when you no longer need them."
+                );
+            }
             return Ok(Report::new(&accepted, text));
         }
     };

@@ -1,7 +1,7 @@
 use super::bootstrap::bootstrap;
 use super::error::CliError;
 use super::provision::{Credentials, Defaults, provision_defaults, single_node_layout};
-use crate::logging;
+use crate::{logging, restart};
 use clap::Args;
 use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
@@ -71,6 +71,8 @@ pub(super) async fn run(
         return Err(CliError::DefaultKeyMissing { prefix: "GARAGE" });
     }
 
+    // After a restart, the service manager still regards the node as running and expects pings.
+    let keep_alive = restart::has_happened().then(|| actix_web::rt::spawn(watchdog::keep_alive()));
     if !await_bind_addrs(&config).await? {
         return Ok(());
     }
@@ -90,9 +92,15 @@ pub(super) async fn run(
         let config = config.clone();
         let control = node.control.clone();
         let id = node.id;
-        actix_web::rt::spawn(async move { bootstrap(&config, control, id, defaults).await })
+        let may_found_cluster = node.may_found_cluster;
+        actix_web::rt::spawn(async move {
+            bootstrap(&config, control, id, defaults, may_found_cluster).await;
+        })
     });
     actix_web::rt::spawn(node.certificates().follow(hangup));
+    if let Some(task) = keep_alive {
+        task.abort();
+    }
     actix_web::rt::spawn(watchdog::run(node.beats()));
 
     let ended = node.run_until_signal(watchdog::stopping).await;
@@ -178,7 +186,9 @@ async fn prepare(
     single_node: bool,
     defaults: &Defaults,
 ) -> Result<bool, CliError> {
-    if !single_node {
+    // A node that has replaced its store receives the layout from its peers.
+    let awaits_layout = !node.may_found_cluster && !node.control.snapshot().layout.is_assigned();
+    if !single_node || awaits_layout {
         return Ok(false);
     }
     let factor = config.replication_factor.get();

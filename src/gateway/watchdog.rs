@@ -128,6 +128,25 @@ pub async fn run(beats: Beats) {
     .await;
 }
 
+/// Pings the service manager's watchdog, if there is one, without checking any thread. Runs until
+/// it is cancelled.
+///
+/// A process that has restarted itself needs this while it salvages its store, because the
+/// manager's watchdog is still active.
+pub async fn keep_alive() {
+    let Some(watchdog) = sd_notify::watchdog_enabled().filter(|timeout| !timeout.is_zero()) else {
+        return;
+    };
+    let states = &[
+        NotifyState::Watchdog,
+        NotifyState::Status("salvaging its damaged store"),
+    ];
+    loop {
+        let _ = blocking::run_or_inline(move || send(states)).await;
+        sleep(watchdog / CHECKS_PER_TIMEOUT).await;
+    }
+}
+
 /// Notifies the service manager that the node is shutting down.
 pub fn stopping() {
     send(&[

@@ -33,32 +33,13 @@ pub(super) struct Committer {
 }
 
 impl Committer {
-    /// Opens or creates the store of the node in `home`, and starts its committer.
-    pub(super) fn open(
+    /// Starts the committer and the background threads of the open store of the node in `home`.
+    pub(super) fn start(
         home: &Path,
-        config: &StoreConfig,
+        store: Arc<NodeStore>,
         beats: &Beats,
         on_broken: impl Fn() -> OnBroken,
     ) -> Result<Committer, NodeError> {
-        let is_alone = known_peers::read(home).is_ok_and(|saved| saved.peers.addrs.is_empty());
-        let options = StoreOptions {
-            map_size: usize::try_from(fitting_map_bytes(config.map_size_bytes))
-                .unwrap_or(usize::MAX),
-            durability: match config.durability {
-                config::DurabilitySetting::Commit => Durability::Commit,
-                config::DurabilitySetting::Relaxed => Durability::Relaxed,
-            },
-            journal_bytes_max: JOURNAL_BYTES_MAX,
-            fresh_epoch: Epoch(rand::rng().next_u64()),
-            may_resume_epoch: is_alone,
-        };
-
-        checksums::check_and_remove(home).map_err(|(path, source)| match source.kind() {
-            ErrorKind::InvalidData => NodeError::Snapshot { path, source },
-            _ => OpenError::io(home, source).into(),
-        })?;
-        let store = Arc::new(NodeStore::open_in(home, &options)?);
-
         let guarded = GuardedStore::new(Arc::clone(&store) as _, home)
             .map_err(|source| OpenError::io(home, source))?;
         let arbiter = vital::arbiter(beats, "committer")?;
@@ -102,6 +83,39 @@ impl Committer {
         let _ = joined.await;
         self.store
     }
+}
+
+/// Returns the options for the store of the node in `home`.
+pub(super) fn store_options(home: &Path, config: &StoreConfig) -> StoreOptions {
+    let is_alone = known_peers::read(home).is_ok_and(|saved| saved.peers.addrs.is_empty());
+    StoreOptions {
+        map_size: usize::try_from(fitting_map_bytes(config.map_size_bytes)).unwrap_or(usize::MAX),
+        durability: match config.durability {
+            config::DurabilitySetting::Commit => Durability::Commit,
+            config::DurabilitySetting::Relaxed => Durability::Relaxed,
+        },
+        journal_bytes_max: JOURNAL_BYTES_MAX,
+        fresh_epoch: Epoch(rand::rng().next_u64()),
+        may_resume_epoch: is_alone,
+    }
+}
+
+/// Opens or creates the store of the node in `home`, and salvages it if it is damaged. The work
+/// runs on another thread.
+pub(super) async fn open_store(
+    home: &Path,
+    options: &StoreOptions,
+) -> Result<NodeStore, NodeError> {
+    let home = home.to_owned();
+    let options = options.clone();
+    let open = move || {
+        checksums::check_and_remove(&home).map_err(|(path, source)| match source.kind() {
+            ErrorKind::InvalidData => NodeError::Snapshot { path, source },
+            _ => OpenError::io(&home, source).into(),
+        })?;
+        Ok(NodeStore::open_in(&home, &options)?)
+    };
+    blocking::run_or_inline(open).await?
 }
 
 /// The configured map size, reduced if the address space cannot hold it.

@@ -4,12 +4,13 @@ use super::identity::IdentityError;
 use std::io;
 use std::path::PathBuf;
 use troupe_admin::socket::SocketError;
+use troupe_base::blocking::BlockingError;
 use troupe_control::{NewClusterError, StartError};
 use troupe_engine::EngineError;
 use troupe_gateway::edge::{CertificateError, TooFewDescriptors};
 use troupe_membership::incarnation::actor::IncarnationError;
 use troupe_store::lmdb::OpenError;
-use troupe_store::{CommitError, StoreError};
+use troupe_store::{CommitError, DAMAGE_ADVICE, StoreError};
 use troupe_transport::Duplicate;
 use troupe_transport::tcp::TcpError;
 
@@ -22,8 +23,8 @@ pub enum NodeError {
     MetadataDir { path: PathBuf, source: io::Error },
     /// The node is to start from a snapshot that does not match its checksums.
     #[error(
-        "the snapshot fails the check against {}: {source}. Copy it again, or use another one. To use a damaged snapshot, \
-         remove that file, and run `troupe repair scrub` after the start", path.display()
+        "the snapshot fails the check against {}: {source}. Copy it again, or use another one. If you have no other one to \
+         restore, remove that file, and run `troupe repair scrub` after the start: the node then salvages what is intact", path.display()
     )]
     Snapshot { path: PathBuf, source: io::Error },
     #[error("`backup.{0}` is invalid: {1}")]
@@ -37,6 +38,23 @@ pub enum NodeError {
     Open(#[from] OpenError),
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The open store has found the damage that the text describes. The next start salvages it.
+    #[error("the store is damaged: {0}. Start the node to have it salvaged, or {DAMAGE_ADVICE}")]
+    Damaged(String),
+    /// The store cannot be salvaged, and the peers have not confirmed that they have its data.
+    #[error(
+        "{unusable}. The node can instead fetch its data from the other replicas, but only if all of them are in sync, \
+         and {reason}. If those nodes return, start this node again"
+    )]
+    NotReplaced {
+        unusable: Box<OpenError>,
+        reason: String,
+    },
+    /// The named signal arrived while the store was being opened.
+    #[error("the node stops before it has started: {0}")]
+    Interrupted(&'static str),
+    #[error(transparent)]
+    Blocking(#[from] BlockingError),
     /// The record of this node's incarnation cannot be read or written.
     #[error(transparent)]
     Incarnation(#[from] IncarnationError),

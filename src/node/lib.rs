@@ -18,12 +18,15 @@ mod jobs;
 mod known_peers;
 mod metrics;
 mod new_cluster;
+mod opening;
 mod operator;
 mod parts;
 mod removed;
+mod replacement;
 mod reverted;
 mod rpc;
 mod running_node;
+mod salvages;
 mod servers;
 mod set_back;
 mod signals;
@@ -44,6 +47,7 @@ use identity::Identity;
 use operator::OperatorService;
 use parts::{NodeParts, Sample};
 use rpc::Rpc;
+use salvages::Salvages;
 use servers::{Certificates, K2vPort, UnopenedPort};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -52,7 +56,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use stored_data::ClusterData;
 use threads::ThreadCounts;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use troupe_admin::Program;
@@ -62,11 +66,12 @@ use troupe_base::ids::NodeId;
 use troupe_base::job::{Progress, Stop};
 use troupe_base::machine::memory_limit_bytes;
 use troupe_base::wake::batch_wakes;
-use troupe_config::Config;
+use troupe_config::{Config, ListenAddr};
 use troupe_control::Control;
 use troupe_control::layout::LayoutParameters;
 use troupe_engine::last_time::{self, TimeSaver};
 use troupe_engine::{Engine, EngineSettings, EngineStores};
+use troupe_garage::GarageAdmin;
 use troupe_gateway::budget::memory_warning;
 use troupe_gateway::edge::ConnectionLimits;
 use troupe_gateway::http::server;
@@ -79,6 +84,8 @@ use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_shard::ShardLimits;
 use troupe_store::CommitError;
 use troupe_store::committer::actor::OnBroken;
+use troupe_store::journalled::NodeStore;
+use troupe_store::salvage;
 use troupe_transport::{Environment, Subsystem};
 use upkeep::{BackupSettings, Upkeep};
 use variables::Variables;
@@ -90,6 +97,9 @@ pub use servers::await_bind_addrs;
 pub use signals::StopSignals;
 pub use vital::end_with_vital_threads;
 
+/// How long a node with a damaged store tries to stop in order. Its disk may hang.
+const DAMAGED_STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// A running node.
 pub struct Node {
     pub id: NodeId,
@@ -99,6 +109,9 @@ pub struct Node {
     pub admin_addr: Option<SocketAddr>,
     /// Buckets, keys, permissions, layout.
     pub control: Control,
+    /// Whether the node may create a cluster's first layout. A node that has replaced a damaged
+    /// store may not, because it already belongs to a cluster.
+    pub may_found_cluster: bool,
     stop_signals: StopSignals,
     engine: Engine,
     threads: EngineThreads,
@@ -120,6 +133,18 @@ pub struct Node {
     stop_delay: Duration,
 }
 
+/// What a node reads and checks before it opens its store.
+struct Prerequisites<'c> {
+    stop_signals: StopSignals,
+    k2v_addr: &'c ListenAddr,
+    certificates: Certificates,
+    backup: Option<BackupSettings>,
+    garage: Option<GarageAdmin>,
+    connection_limits: ConnectionLimits,
+    /// Whether the store existed before this start.
+    had_store: bool,
+}
+
 /// The threads on which the engine runs, besides the current one.
 struct EngineThreads {
     shards: Vec<Arbiter>,
@@ -129,10 +154,13 @@ struct EngineThreads {
 impl Node {
     /// Starts a node within the current actix system, without its K2V server. Clients are refused
     /// until [`Node::serve`], so the caller can provision the node first.
+    ///
+    /// # Errors
+    /// [`NodeError::Damaged`] if the store has found damage since it was opened, and
+    /// [`NodeError::Interrupted`] if a signal has ended a slow start.
     pub async fn prepare(config: &Config, program: Program) -> Result<Node, NodeError> {
         // All settings are checked before anything is written.
-        let stop_signals = StopSignals::listen()?;
-        let beats = Beats::default();
+        let mut stop_signals = StopSignals::listen()?;
         let k2v_addr = config.k2v.bind_addr.as_ref().ok_or(NodeError::NoK2vAddr)?;
         let certificates = Certificates::read(config)?;
         let backup = BackupSettings::read(config)?;
@@ -145,6 +173,48 @@ impl Node {
         new_cluster::check_finished(dir)?;
         reverted::check(dir)?;
 
+        // Asked first, because opening creates a store.
+        let had_store = store_identity::has_store(dir);
+        let store =
+            opening::open_store(config, &certificates, connection_limits, &mut stop_signals);
+        let store = Arc::new(store.await?);
+
+        let prerequisites = Prerequisites {
+            stop_signals,
+            k2v_addr,
+            certificates,
+            backup,
+            garage,
+            connection_limits,
+            had_store,
+        };
+        let damage = store.tree().damage();
+        Node::start(config, program, prerequisites, store)
+            .await
+            .map_err(|failure| attribute_to_damage(failure, &damage))
+    }
+
+    /// Starts everything that depends on the open store.
+    async fn start(
+        config: &Config,
+        program: Program,
+        prerequisites: Prerequisites<'_>,
+        store: Arc<NodeStore>,
+    ) -> Result<Node, NodeError> {
+        let Prerequisites {
+            stop_signals,
+            k2v_addr,
+            certificates,
+            backup,
+            garage,
+            connection_limits,
+            had_store,
+        } = prerequisites;
+        let dir = &config.metadata_dir;
+        let beats = Beats::default();
+        let may_found_cluster = !replacement::has_happened(dir)?;
+        let salvages = Salvages::read(dir);
+
         let (failures, failed) = mpsc::unbounded_channel();
         let on_broken = || {
             let failures = failures.clone();
@@ -153,9 +223,7 @@ impl Node {
                 _ = failures.send(NodeError::StoreBroken(failure.clone()));
             }) as OnBroken
         };
-        // Asked first, because opening the committer creates a store.
-        let had_store = store_identity::has_store(dir);
-        let committer = Committer::open(dir, &config.store, &beats, on_broken)?;
+        let committer = Committer::start(dir, store, &beats, on_broken)?;
         // After the store, whose lock keeps a second process out of the directory.
         let identity = identity::read_or_create(dir)?;
         let id = identity.node;
@@ -168,7 +236,7 @@ impl Node {
         let threads = EngineThreads::start(config, &beats)?;
         let clock = last_time::resumed_clock(dir);
         let is_copy = store_identity::is_copy(dir, had_store);
-        let settings = engine_settings(config, program, &identity, &threads);
+        let settings = engine_settings(config, program, &identity, &threads, may_found_cluster);
         let configured = settings.first_parameters.clone();
         let (engine, services) =
             Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
@@ -217,6 +285,7 @@ impl Node {
             prober: prober.clone(),
             variables: Variables::start(dir, engine.entropy.clone(), upkeep.repairs.clone()),
             upkeep,
+            salvages: salvages.clone(),
             is_open: Arc::clone(&is_open),
             stop: stop.clone(),
             calls: Arc::clone(&metrics),
@@ -224,6 +293,7 @@ impl Node {
         });
 
         actix_rt::spawn(set_back::watch(engine.clone()));
+        actix_rt::spawn(salvages.clean_up_after_recovery(engine.clone()));
         actix_rt::spawn(finish_abandoned_deletions(control.clone(), data.clone()));
         actix_rt::spawn(Arc::clone(&metrics.activity).keep_closing_minutes());
 
@@ -244,6 +314,7 @@ impl Node {
                 Subsystem::Operator,
                 Arc::new(OperatorService(admin.api.clone())),
             ),
+            may_found_cluster,
         )?;
 
         // The K2V port is only reserved here. `serve` opens it.
@@ -281,6 +352,7 @@ impl Node {
             k2v_addr: bound,
             admin_addr: admin.addr,
             control,
+            may_found_cluster,
             stop_signals,
             engine,
             threads,
@@ -325,15 +397,23 @@ impl Node {
     /// `on_stop` is called when the stop begins.
     ///
     /// # Errors
-    /// A fatal failure, such as [`NodeError::StoreBroken`].
+    /// A fatal failure, such as [`NodeError::StoreBroken`]. If the store finds damage, the node stops
+    /// in the same order without calling `on_stop`, and returns [`NodeError::Damaged`].
     pub async fn run_until_signal(mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
-        if let Err(failure) = self.wait_to_stop(on_stop).await {
-            if self.k2v_port.was_opened() {
-                self.k2v.stop().await;
+        match self.wait_to_stop(on_stop).await {
+            Ok(()) => self.stop().await,
+            Err(NodeError::Damaged(damage)) => {
+                log::error!("node {} stops because its store is damaged", self.id);
+                let stopped = timeout(DAMAGED_STOP_TIMEOUT, self.stop()).await;
+                stopped.unwrap_or(Err(NodeError::Damaged(damage)))
             }
-            return Err(failure);
+            Err(failure) => {
+                if self.k2v_port.was_opened() {
+                    self.k2v.stop().await;
+                }
+                Err(failure)
+            }
         }
-        self.stop().await
     }
 
     /// Waits for a reason to stop. After a signal, load balancers get the configured time to
@@ -349,9 +429,13 @@ impl Node {
     }
 
     async fn wait_for_signal(&mut self) -> Result<&'static str, NodeError> {
+        let damage = self.committer.store.tree().damage();
+        let mut changes = damage.clone();
+        let found = async move { changes.wait_for(Option::is_some).await.ok()?.clone() };
         tokio::select! {
             name = self.stop_signals.wait() => Ok(name),
-            Some(failure) = self.failed.recv() => Err(failure),
+            Some(failure) = self.failed.recv() => Err(attribute_to_damage(failure, &damage)),
+            Some(description) = found => Err(NodeError::Damaged(description)),
         }
     }
 
@@ -399,11 +483,15 @@ impl Node {
         committer::stop_and_join(threads.shards).await;
         let store = committer.stop().await;
 
-        // After a failure the store is not marked as cleanly closed.
+        // After a failure or damage, the store is not marked as cleanly closed.
+        let damage = store.tree().damage();
         if let Ok(failure) = failed.try_recv() {
-            return Err(failure);
+            return Err(attribute_to_damage(failure, &damage));
         }
+        check_undamaged(&damage)?;
         if let Err(error) = store.close_clean() {
+            // The last checkpoint may be the first to read a damaged page.
+            check_undamaged(&damage)?;
             log::warn!(
                 "the stop cannot be recorded, so the next start takes it for a crash: {error}"
             );
@@ -411,6 +499,35 @@ impl Node {
         log::logger().flush();
         log::info!("node {id} stopped");
         Ok(())
+    }
+}
+
+/// Recomputes the page checksums of a stopped node's store from the present content of its pages.
+/// The next start then checks all rows.
+///
+/// # Errors
+/// [`NodeError`], for example if the node is running.
+pub fn rebuild_checksums(config: &Config) -> Result<(), NodeError> {
+    let dir = &config.metadata_dir;
+    if !store_identity::has_store(dir) {
+        return Err(NodeError::NothingStored(dir.clone()));
+    }
+    Ok(salvage::rebuild_checksums(dir)?)
+}
+
+/// Returns [`NodeError::Damaged`] if the store has found damage.
+fn check_undamaged(damage: &watch::Receiver<Option<String>>) -> Result<(), NodeError> {
+    let description = damage.borrow().clone();
+    description.map_or(Ok(()), |description| Err(NodeError::Damaged(description)))
+}
+
+/// Returns [`NodeError::Damaged`] instead of `failure` if the store has found damage, because any
+/// part that reads or writes the store can fail for that reason.
+fn attribute_to_damage(failure: NodeError, damage: &watch::Receiver<Option<String>>) -> NodeError {
+    match failure {
+        // The process must not restart after these.
+        NodeError::Duplicate { .. } | NodeError::Reverted(_) => failure,
+        _ => check_undamaged(damage).err().unwrap_or(failure),
     }
 }
 
@@ -474,6 +591,7 @@ fn engine_settings(
     program: Program,
     identity: &Identity,
     threads: &EngineThreads,
+    may_found_cluster: bool,
 ) -> EngineSettings {
     let hostname = troupe_admin::hostname();
     EngineSettings {
@@ -483,7 +601,7 @@ fn engine_settings(
             version: program.to_string(),
             hostname,
         },
-        has_peers: !config.rpc.bootstrap_peers.is_empty(),
+        has_peers: !config.rpc.bootstrap_peers.is_empty() || !may_found_cluster,
         first_parameters: admin::parameters(config),
         limits: ShardLimits {
             concurrent_values_max: config.requests.concurrent_values_max,

@@ -8,10 +8,11 @@
 //! node_key.new-cluster written ─▶ control plane written ─▶ node_key replaced ─▶ peers, incarnation, reverted removed
 //! ```
 
-use super::committer::Committer;
+use super::committer::{self, Committer};
 use super::identity::{self, KEY_FILE};
 use super::{NodeError, known_peers, reverted};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::NodeId;
@@ -44,8 +45,9 @@ impl NewClusterPlan {
     pub async fn prepare(config: &Config) -> Result<NewClusterPlan, NodeError> {
         let dir = config.metadata_dir.clone();
         let old = identity::read(&dir)?.ok_or_else(|| NodeError::NothingStored(dir.clone()))?;
-        let committer =
-            Committer::open(&dir, &config.store, &Beats::default(), || Box::new(|_| {}))?;
+        let options = committer::store_options(&dir, &config.store);
+        let store = Arc::new(committer::open_store(&dir, &options).await?);
+        let committer = Committer::start(&dir, store, &Beats::default(), || Box::new(|_| {}))?;
         let new_key = identity::read_or_create_as(&dir, NEW_KEY_FILE)?;
 
         let clock = last_time::resumed_clock(&dir);

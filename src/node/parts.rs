@@ -2,6 +2,7 @@
 
 use super::availability::Prober;
 use super::rpc::Peering;
+use super::salvages::Salvages;
 use super::servers::Certificates;
 use super::upkeep::Upkeep;
 use super::variables::Variables;
@@ -31,6 +32,7 @@ pub(super) struct NodeParts {
     pub(super) prober: Prober,
     pub(super) variables: Variables,
     pub(super) upkeep: Upkeep,
+    pub(super) salvages: Salvages,
     /// Set when clients can connect.
     pub(super) is_open: Arc<AtomicBool>,
     /// Set when the stop begins.

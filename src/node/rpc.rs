@@ -29,7 +29,7 @@ use troupe_gateway::metrics::{CountedPeers, Exposition};
 use troupe_membership::{AdvertisedAddr, MemberId, MemberState, Membership};
 use troupe_store::journalled::NodeStore;
 use troupe_transport::tcp::{KnownPeers, Tcp, TcpOptions};
-use troupe_transport::{Duplicate, PeerAddr, RpcSecret, Services, Transport};
+use troupe_transport::{DiskState, Duplicate, PeerAddr, RpcSecret, Services, Transport};
 
 /// How often the ping counts are saved while the store commits. A crash loses the later ones.
 const PING_COUNTS_SAVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -58,27 +58,12 @@ impl Rpc {
         store: &Arc<NodeStore>,
         disk: Disk,
     ) -> Result<Rpc, NodeError> {
-        let (listener, addr) = listen(&config.rpc.bind_addr)?;
-        let public_addr = public_addr(&config.rpc, addr);
-        let (peers_file, saved_peers) = PeersFile::open(&config.metadata_dir)?;
-        let boot = peers_file.boot;
-
-        let options = TcpOptions {
-            node: identity.node,
-            key: identity.key,
-            secret: cluster_secret(&config.rpc),
-            cluster: None,
-            boot,
-            run: rand::rng().next_u64(),
-            public_addr: public_addr.clone(),
-            timeouts: config.rpc.timeouts,
-            disk: Arc::new(move || disk.state()),
-            peers: config.rpc.bootstrap_peers.clone(),
-            remembered: saved_peers.addrs,
-            removed: saved_peers.removed,
-            ping_counts: saved_peers.ping_counts,
-        };
-        let tcp = Tcp::new(options, listener)?;
+        let BoundTransport {
+            tcp,
+            addr,
+            public_addr,
+            peers_file,
+        } = BoundTransport::bind(config, identity, Arc::new(move || disk.state()))?;
 
         Ok(Rpc {
             addr,
@@ -116,23 +101,29 @@ impl Rpc {
 
     /// Serves other nodes with `services`. Connects to the known nodes and to those that membership
     /// discovers, unless they were removed from the layout.
+    ///
+    /// Unless it `may_found_cluster`, a node with an empty store keeps waiting for other nodes, even
+    /// if its configuration names none.
     pub(super) fn start(
         &mut self,
         own: NodeId,
         engine: &Engine,
         services: Services,
+        may_found_cluster: bool,
     ) -> Result<(), NodeError> {
         // Before the links start, so that no removed node is admitted in between.
         let excluding = exclude_removed(own, engine.control.clone(), Arc::clone(&self.tcp));
         self.tcp.start(services).map_err(NodeError::Thread)?;
 
-        self.tasks.extend([
-            actix_rt::spawn(excluding),
-            actix_rt::spawn(report_if_alone(
+        if may_found_cluster {
+            self.tasks.push(actix_rt::spawn(report_if_alone(
                 self.bootstrap_peers.clone(),
                 Arc::clone(&self.tcp),
                 engine.control.clone(),
-            )),
+            )));
+        }
+        self.tasks.extend([
+            actix_rt::spawn(excluding),
             actix_rt::spawn(keep_following(
                 engine.membership.clone(),
                 Arc::clone(&self.tcp),
@@ -180,6 +171,51 @@ impl Rpc {
         self.tcp.stop().await;
         self.tasks.iter().for_each(JoinHandle::abort);
         self.peers_file.save(self.tcp.known()).await;
+    }
+}
+
+/// A transport that has its port, but has not started.
+pub(super) struct BoundTransport {
+    pub(super) tcp: Arc<Tcp>,
+    addr: SocketAddr,
+    public_addr: Option<String>,
+    peers_file: PeersFile,
+}
+
+impl BoundTransport {
+    /// Binds the port, and records a new start in the file of known peers. `disk` returns the state
+    /// that the node reports to its peers.
+    pub(super) fn bind(
+        config: &Config,
+        identity: &Identity,
+        disk: Arc<dyn Fn() -> DiskState + Send + Sync>,
+    ) -> Result<BoundTransport, NodeError> {
+        let (listener, addr) = listen(&config.rpc.bind_addr)?;
+        let public_addr = public_addr(&config.rpc, addr);
+        let (peers_file, saved_peers) = PeersFile::open(&config.metadata_dir)?;
+        let boot = peers_file.boot;
+
+        let options = TcpOptions {
+            node: identity.node,
+            key: identity.key,
+            secret: cluster_secret(&config.rpc),
+            cluster: None,
+            boot,
+            run: rand::rng().next_u64(),
+            public_addr: public_addr.clone(),
+            timeouts: config.rpc.timeouts,
+            disk,
+            peers: config.rpc.bootstrap_peers.clone(),
+            remembered: saved_peers.addrs,
+            removed: saved_peers.removed,
+            ping_counts: saved_peers.ping_counts,
+        };
+        Ok(BoundTransport {
+            tcp: Tcp::new(options, listener)?,
+            addr,
+            public_addr,
+            peers_file,
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::parts::NodeParts;
 use super::removed::removed_by;
-use super::{jobs, metrics, operator, set_back};
+use super::{jobs, metrics, operator, replacement, set_back};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +12,8 @@ use troupe_admin::model::{
     DiskReadsResp, FreeSpaceResp, LinkResp, MemoryResp, RepairType, ScrubCommand,
 };
 use troupe_admin::{
-    JobReport, LocalAnswer, LocalCall, NodeStatus, PeerInfo, PeerLiveness, RunningNode,
-    ShardAvailability, VariableError, local,
+    JobReport, LocalAnswer, LocalCall, LocalOtherReplicas, NodeStatus, PeerInfo, PeerLiveness,
+    RunningNode, ShardAvailability, VariableError, local,
 };
 use troupe_anti_entropy::CompareNow;
 use troupe_base::clock::{WallMs, monotonic_now};
@@ -90,6 +90,17 @@ impl RunningNode for NodeParts {
 
     fn disk_reads(&self) -> DiskReadsResp {
         jobs::disk_reads(self.engine.shards.readers().stats())
+    }
+
+    fn confirm_replicas(&self, of: NodeId) -> Result<LocalOtherReplicas, String> {
+        replacement::confirm_replicas(&self.engine, self.prober.node, of)
+    }
+
+    fn keep_damaged_files(&self) -> Result<Vec<String>, String> {
+        let kept = self.salvages.keep_files().map_err(|error| {
+            format!("the damaged files cannot be kept, so the loss was not accepted: {error}")
+        })?;
+        Ok(kept.iter().map(|dir| dir.display().to_string()).collect())
     }
 
     fn accept_data_loss(&self, now: WallMs) -> BoxFuture<'_, Result<Option<String>, ControlError>> {

@@ -7,7 +7,7 @@
 use crate::{check_kept, read, sampler, text, versions};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use troupe_admin::{LocalAnswer, LocalCall, LocalServing};
+use troupe_admin::{LocalAnswer, LocalCall, LocalOtherReplicas, LocalServing};
 use troupe_anti_entropy as anti_entropy;
 use troupe_control as control;
 use troupe_control::{Latest, Lifetime, layout};
@@ -85,6 +85,7 @@ fn formats_of(subsystem: Subsystem) -> Vec<Format> {
             json::<LocalCall>("operator"),
             json::<LocalAnswer>("operator answer"),
             json::<LocalServing>("serving answer"),
+            json::<LocalOtherReplicas>("other replicas answer"),
         ],
     }
 }

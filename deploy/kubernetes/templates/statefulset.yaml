@@ -104,7 +104,8 @@ spec:
               containerPort: 3903
             - name: k2v
               containerPort: 3904
-          # Allow ten minutes, because a store may first have to replay its journal.
+          # Allow ten minutes for a slow machine. A node that replays its journal or salvages a damaged store already
+          # responds on this path, so neither this probe nor the next one interrupts that work.
           startupProbe:
             httpGet:
               path: /livez

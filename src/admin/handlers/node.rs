@@ -1,13 +1,14 @@
 use crate::access::Audience;
 use crate::call::{AdminCall, json};
 use crate::endpoint::{Endpoint, SuccessResponse};
-use crate::error::AdminResult;
+use crate::error::{AdminError, AdminResult};
 use crate::health;
 use crate::model::{AcceptDataLossResponse, FreeSpaceResp, GetClusterHealthResponse};
 use crate::{Admin, findings};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
 use serde_json::Value;
+use troupe_base::blocking;
 use troupe_base::process::{cluster_now, cluster_time};
 use troupe_gateway::http::k2v;
 use troupe_gateway::metrics::Exposition;
@@ -231,7 +232,15 @@ async fn accept_data_loss(admin: &Admin, _: &AdminCall) -> AdminResult {
     let latest = time.latest?;
     let revoked_up_to = time.for_revocations().unwrap_or(latest).max(latest);
 
+    // This comes first, because the node deletes the damaged files as soon as its wait ends.
+    let node = admin.node.clone();
+    let kept_directories = blocking::run(move || node.keep_damaged_files())
+        .await
+        .unwrap_or_else(|error| Err(error.to_string()))
+        .map_err(AdminError::Disk)?;
+
     json(&AcceptDataLossResponse {
         was_waiting: admin.node.accept_data_loss(revoked_up_to).await?,
+        kept_directories,
     })
 }

@@ -150,6 +150,9 @@ pub struct GetClusterHealthResponse {
 pub struct AcceptDataLossResponse {
     /// What the node was waiting for, in words. Null if it was not waiting.
     pub was_waiting: Option<String>,
+    /// The directories to which the node has moved the old files of a salvaged store. It never
+    /// deletes them.
+    pub kept_directories: Vec<String>,
 }
 
 /// One response per node.

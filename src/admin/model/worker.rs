@@ -2,6 +2,8 @@ use clap::ValueEnum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::collections::BTreeSet;
+use troupe_base::ids::NodeId;
 use troupe_control::layout::ShardSet;
 
 /// Which workers to list.
@@ -137,7 +139,7 @@ pub enum RepairType {
     Rebalance,
     /// Not offered.
     Aliases,
-    /// Read every row, replace those that the disk damaged, and correct counters and digests.
+    /// Verify every page of the store, and correct counters and digests. If a page is damaged, the node restarts and repairs itself.
     Scrub(ScrubCommand),
     /// Troupe extension: correct counters and digests.
     Recount(ScrubCommand),
@@ -242,6 +244,19 @@ pub enum LocalCall {
     GetTraffic,
     /// The last refused and slow requests.
     ListRecentRequests,
+    /// Confirms that the node's replicas of another node's shards are in sync, and that each of those
+    /// shards has a further replica. Used between nodes, before a damaged store is replaced.
+    ConfirmReplicas {
+        /// The node with the damaged store.
+        of: NodeId,
+    },
+}
+
+/// The response to [`LocalCall::ConfirmReplicas`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LocalOtherReplicas {
+    /// All other nodes that store a shard of the node with the damaged store.
+    pub nodes: BTreeSet<NodeId>,
 }
 
 /// Whether a node can serve reads and writes as a replica.

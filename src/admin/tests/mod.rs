@@ -260,6 +260,14 @@ impl RunningNode for FixedNode {
         Box::pin(async move { Ok((!was_accepted).then(|| "this node lost data".to_owned())) })
     }
 
+    fn confirm_replicas(&self, _: NodeId) -> Result<crate::LocalOtherReplicas, String> {
+        Err("it has no layout".to_owned())
+    }
+
+    fn keep_damaged_files(&self) -> Result<Vec<String>, String> {
+        Ok(Vec::new())
+    }
+
     fn trust_clock(&self) -> BoxFuture<'_, Result<(), troupe_control::ControlError>> {
         Box::pin(async { Ok(()) })
     }

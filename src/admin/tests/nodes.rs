@@ -242,7 +242,10 @@ async fn status_reports_the_state_its_duration_and_the_clock_skew_of_a_peer() {
     let (_, lost) = said.iter().find(|(kind, _)| kind == "data_loss").unwrap();
     assert_eq!(lost, "this node lost data");
     let accepted = api.post("/troupe/v1/AcceptDataLoss", json!(null)).await;
-    assert_eq!(accepted, json!({ "wasWaiting": "this node lost data" }));
+    assert_eq!(
+        accepted,
+        json!({ "wasWaiting": "this node lost data", "keptDirectories": [] })
+    );
     assert_eq!(kinds(&findings(&api).await), ["no_layout"]);
     api.set_peer(PeerLiveness::Suspected);
     let said = findings(&api).await;

@@ -1,6 +1,7 @@
-//! Reports on lost data, and on the repairs that an operator orders.
+//! Reports on lost and damaged data, and on the repairs that an operator orders.
 
 use super::{WorkerId, of_worker, worker};
+use crate::salvages::{REPORT_FILE, Salvages};
 use troupe_admin::model::WorkerInfoResp;
 use troupe_admin::{FindingKind, JobReport};
 use troupe_base::limits::SHARD_COUNT;
@@ -10,10 +11,11 @@ use troupe_integrity::repair::{RepairKind, RepairProgress, RepairState};
 pub(super) fn data_loss(engine: &Engine) -> JobReport {
     let mut report = JobReport::default();
     if let Some(warning) = data_loss_warning(engine) {
-        let text = format!(
-            "{warning}: start its peers, and wait. Only if they will not come back, accept the \
-             data loss with `troupe repair lost-data`"
-        );
+        let advice = match engine.data_loss.unrecoverable_shards() {
+            0 => "start its peers, and wait. Only if they will not come back, accept",
+            _ => "restore a snapshot, or accept",
+        };
+        let text = format!("{warning}: {advice} the data loss with `troupe repair lost-data`");
         report.findings.push(FindingKind::DataLoss.found(text));
     }
     if engine.replicas.router().history().has_rollback_alarm() {
@@ -22,6 +24,38 @@ pub(super) fn data_loss(engine: &Engine) -> JobReport {
                     keys and permissions that are back";
         report.findings.push(FindingKind::RolledBack.found(text));
     }
+    report
+}
+
+/// Reports the number of salvages, and an alarm until the node has recovered from them.
+pub(super) fn salvages(salvages: &Salvages, engine: &Engine) -> JobReport {
+    let mut report = JobReport::default();
+    let help = "How often damage has made the node salvage or replace its store.";
+    report.metric("store_salvages", help, salvages.count as f64);
+
+    let pending = salvages.pending();
+    if pending.is_empty() {
+        return report;
+    }
+    let files: Vec<String> = pending
+        .iter()
+        .map(|dir| dir.join(REPORT_FILE).display().to_string())
+        .collect();
+    let files = files.join(" and ");
+
+    let text = match engine.data_loss.unrecoverable_shards() {
+        0 => format!(
+            "the store of this node was damaged, and the node is repairing itself from the other \
+             replicas: check its disk and the kernel log. The details are in {files}"
+        ),
+        shards => format!(
+            "the store of this node was damaged, and {shards} of its shards lost rows that no other \
+             node has, so reads of them fail with 503. The lost key ranges are in {files}. Check \
+             the disk, and then either restore a snapshot, or continue without those rows with \
+             `troupe repair lost-data` and restore them from a backup"
+        ),
+    };
+    report.findings.push(FindingKind::StoreDamaged.found(text));
     report
 }
 

@@ -83,6 +83,7 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
         peers::control(&engine.control),
         peers::membership(&engine.membership),
         integrity::data_loss(engine),
+        integrity::salvages(&node.salvages, engine),
         backups::snapshots(&upkeep.snapshots.progress()),
         integrity::repair(upkeep.repairs.progress()),
         requests::quotas(engine),

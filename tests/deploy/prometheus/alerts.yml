@@ -71,3 +71,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, finding: disk_stuck}
             exp_annotations: {summary: "disk_stuck: troupe alarms says what to do"}
+  - name: a node has salvaged its store, and another one did so long ago
+    interval: 10m
+    input_series:
+      - {series: 'troupe_store_salvages{instance="a"}', values: 0x2 _x12 1x200}
+      - {series: 'troupe_store_salvages{instance="b"}', values: 2x20 1x200}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: TroupeStoreSalvaged, exp_alerts: []}
+      - eval_time: 4h
+        alertname: TroupeStoreSalvaged
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "The store of a was damaged within the last day: check its disk"}
+      - {eval_time: 25h, alertname: TroupeStoreSalvaged, exp_alerts: []}

@@ -20,6 +20,7 @@ tests:
       - {series: 'troupe_anti_entropy_failures_total{job="troupe",instance="a"}', values: 0+2x70}
       - {series: 'troupe_anti_entropy_oldest_seconds{job="troupe",instance="a"}', values: 4000x70}
       - {series: 'troupe_shards_recovering{job="troupe",instance="a"}', values: 9x70}
+      - {series: 'troupe_store_salvages{job="troupe",instance="a"}', values: 0 1x69}
       - {series: 'troupe_findings{job="troupe",instance="a",finding="disk_stuck",severity="critical"}', values: 1x70}
       - {series: 'troupe_findings{job="troupe",instance="a",finding="link_broken",severity="warning"}', values: 1x70}
       - {series: 'troupe_findings{job="troupe",instance="a",finding="disk_low",severity="warning"}', values: 1x70}
@@ -45,6 +46,7 @@ tests:
       - {series: 'troupe_anti_entropy_failures_total{job="troupe-staging",instance="a"}', values: 0x70}
       - {series: 'troupe_anti_entropy_oldest_seconds{job="troupe-staging",instance="a"}', values: 60x70}
       - {series: 'troupe_shards_recovering{job="troupe-staging",instance="a"}', values: 0x70}
+      - {series: 'troupe_store_salvages{job="troupe-staging",instance="a"}', values: 0x70}
       - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="disk_stuck",severity="critical"}', values: 0x70}
       - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="link_broken",severity="warning"}', values: 0x70}
       - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="disk_low",severity="warning"}', values: 0x70}
@@ -80,6 +82,7 @@ tests:
           - {labels: '{alertname="TroupeRepairsFail",job="troupe"}', value: 1}
           - {labels: '{alertname="TroupeNotCompared",job="troupe"}', value: 1}
           - {labels: '{alertname="TroupeDataLoss",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeStoreSalvaged",job="troupe"}', value: 1}
   - name: one cluster dies but for its spare node, and returns
     interval: 1m
     input_series:

@@ -1,0 +1,231 @@
+//! Replaces a store that cannot be salvaged with an empty one, which the node then fills from its
+//! peers.
+//!
+//! A missing file can look like such damage, and it can be missing on all nodes at once. So the
+//! node replaces its store only after every other replica of its shards has confirmed that it is in
+//! sync. The node cannot read its own layout, so each confirmation also names those replicas:
+//!
+//! ```text
+//! damaged node                           each connected peer
+//!   ── ConfirmReplicas ────────────▶       checks its own replicas of the damaged node's shards
+//!   ◀── all other replicas, or why not ──
+//! ```
+
+use super::rpc::BoundTransport;
+use super::{NodeError, identity, known_peers, operator};
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use troupe_admin::{LocalAnswer, LocalCall, LocalOtherReplicas};
+use troupe_base::blocking;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::whole_file::sync_dir;
+use troupe_config::Config;
+use troupe_engine::Engine;
+use troupe_store::journalled::{NodeStore, StoreOptions};
+use troupe_store::lmdb::{OpenError, Unusable};
+use troupe_transport::tcp::Tcp;
+use troupe_transport::{DiskState, Services, Transport};
+
+/// An empty file in `metadata_dir`, which is created before the store is replaced. It keeps the node
+/// from taking its empty store for that of a new cluster. It has no effect while the store has a
+/// layout, so it is never removed.
+const FILE: &str = "store-replaced";
+
+/// How long the node waits for all confirmations. Its peers may be starting at the same time.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The interval between attempts to collect the confirmations.
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns whether the node in `home` has ever replaced its store.
+pub(super) fn has_happened(home: &Path) -> Result<bool, NodeError> {
+    home.join(FILE).try_exists().map_err(failed_in(home))
+}
+
+/// Moves the store aside and creates an empty one, if the peers confirm that they have its data.
+/// `unusable` is the error with which the store failed to open.
+///
+/// # Errors
+/// `unusable` if the node knows no peer, and [`NodeError::NotReplaced`] if a confirmation is
+/// missing. The store is unchanged in both cases.
+pub(super) async fn replace_if_peers_are_healthy(
+    config: &Config,
+    options: &StoreOptions,
+    unusable: OpenError,
+) -> Result<(), NodeError> {
+    let home = &config.metadata_dir;
+    let saved = known_peers::read(home).map_err(failed_in(home))?;
+    let knows_peers = !config.rpc.bootstrap_peers.is_empty() || !saved.peers.addrs.is_empty();
+    let Some(identity) = identity::read(home)?.filter(|_| knows_peers) else {
+        return Err(unusable.into());
+    };
+
+    let cause = cause_without_advice(&unusable);
+    log::error!(
+        "the store is damaged and cannot be salvaged: {cause}. Asking the other nodes whether \
+         they have all of its data"
+    );
+
+    // Without services, the node rejects the requests of its peers, which then use other replicas.
+    let tcp = BoundTransport::bind(config, &identity, Arc::new(|| DiskState::Writable))?.tcp;
+    tcp.start(Services::default()).map_err(NodeError::Thread)?;
+    let confirmed = await_confirmations(&tcp, identity.node).await;
+    tcp.stop().await;
+    if let Err(reason) = confirmed {
+        return Err(NodeError::NotReplaced {
+            unusable: Box::new(unusable),
+            reason,
+        });
+    }
+
+    log::warn!(
+        "all other replicas are in sync: the node moves its damaged store aside, and fetches its \
+         data from them"
+    );
+    let home = home.clone();
+    let options = options.clone();
+    let replace = move || {
+        File::create(home.join(FILE))
+            .and_then(|_| sync_dir(&home))
+            .map_err(failed_in(&home))?;
+        Ok(NodeStore::replace_with_empty(&home, &options, &cause)?)
+    };
+    blocking::run_or_inline(replace).await?
+}
+
+/// Handles [`LocalCall::ConfirmReplicas`] at the peer `own`. Returns the other replicas of all
+/// shards of the node `damaged`, each of which must confirm too.
+///
+/// # Errors
+/// The reason why `damaged` must keep its store.
+pub(super) fn confirm_replicas(
+    engine: &Engine,
+    own: NodeId,
+    damaged: NodeId,
+) -> Result<LocalOtherReplicas, String> {
+    // An outdated layout may lack shards that the damaged node has received since.
+    if !engine.control.is_current() || engine.control.status().is_recovering_promises {
+        return Err("it is not in sync with a majority of the cluster".to_owned());
+    }
+
+    let layout = engine.control.snapshot().layout.clone();
+    if !layout.is_assigned() {
+        return Err("it has no layout".to_owned());
+    }
+
+    let mut nodes = BTreeSet::new();
+    for shard in ShardIndex::all().filter(|shard| layout.keeps(damaged, *shard)) {
+        let mut others = layout.holders(shard);
+        others.remove(&damaged);
+        if others.is_empty() {
+            return Err("its layout has shards without another replica".to_owned());
+        }
+        if others.contains(&own) && !engine.shards.may_vote(shard) {
+            return Err("some of its replicas are not in sync".to_owned());
+        }
+        nodes.append(&mut others);
+    }
+    Ok(LocalOtherReplicas { nodes })
+}
+
+/// Describes the damage for the log and the report. The error's own text has advice for an
+/// operator, which does not apply while the node can repair itself.
+fn cause_without_advice(error: &OpenError) -> String {
+    let OpenError::Unusable { cause, .. } = error else {
+        return error.to_string();
+    };
+    match cause {
+        Unusable::Checksums(fault) => format!("`data.sums` {fault}"),
+        Unusable::Structure(damage) => damage.to_string(),
+        Unusable::Journal(_) => "the journal is missing or damaged".to_owned(),
+    }
+}
+
+/// Asks the connected peers repeatedly, until one attempt collects all confirmations. After
+/// [`CONFIRMATION_TIMEOUT`], returns the reason why the last attempt failed.
+async fn await_confirmations(tcp: &Tcp, own: NodeId) -> Result<(), String> {
+    let mut verdict = check_confirmations(&BTreeMap::new());
+    let attempts = async {
+        while verdict.is_err() {
+            sleep(ATTEMPT_INTERVAL).await;
+            let links = tcp.links();
+            let connected = links.iter().filter(|(_, link)| link.is_up);
+            let asked = connected.map(async |(peer, _)| (*peer, ask(tcp, *peer, own).await));
+            verdict = check_confirmations(&join_all(asked).await.into_iter().collect());
+        }
+    };
+    let _ = timeout(CONFIRMATION_TIMEOUT, attempts).await;
+    verdict
+}
+
+async fn ask(tcp: &Tcp, peer: NodeId, own: NodeId) -> Result<LocalOtherReplicas, String> {
+    match operator::ask(tcp, peer, &LocalCall::ConfirmReplicas { of: own }).await {
+        LocalAnswer::Success(body) => {
+            serde_json::from_value(body).map_err(|_| "its response is invalid".to_owned())
+        }
+        LocalAnswer::Error(reason) => Err(reason),
+    }
+}
+
+/// Checks that at least one peer has confirmed, and so has every replica that a confirmation names.
+fn check_confirmations(
+    responses: &BTreeMap<NodeId, Result<LocalOtherReplicas, String>>,
+) -> Result<(), String> {
+    let check = |node: &NodeId| match responses.get(node) {
+        Some(Ok(_)) => Ok(()),
+        Some(Err(reason)) => Err(format!("node {node} does not confirm that: {reason}")),
+        None => Err(format!("node {node} is not connected")),
+    };
+
+    if !responses.values().any(Result::is_ok) {
+        let first = responses.keys().next();
+        return first.map_or_else(|| Err("no other node is connected".to_owned()), check);
+    }
+    let confirmations = responses.values().flatten();
+    confirmations
+        .flat_map(|replicas| &replicas.nodes)
+        .try_for_each(check)
+}
+
+fn failed_in(home: &Path) -> impl Fn(io::Error) -> NodeError {
+    move |source| NodeError::MetadataDir {
+        path: home.to_owned(),
+        source,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each response is a peer with the replicas that it names, or with `None` if it rejects.
+    fn is_confirmed(responses: &[(u8, Option<&[u8]>)]) -> bool {
+        let node = |number: &u8| NodeId([*number; 32]);
+        let responses = responses.iter().map(|(peer, named)| {
+            let replicas = named.map(|named| LocalOtherReplicas {
+                nodes: named.iter().map(node).collect(),
+            });
+            (node(peer), replicas.ok_or_else(String::new))
+        });
+        check_confirmations(&responses.collect()).is_ok()
+    }
+
+    #[test]
+    fn every_replica_that_any_peer_names_must_confirm() {
+        let both = Some([1, 2].as_slice());
+        assert!(is_confirmed(&[(1, both), (2, both)]));
+        assert!(is_confirmed(&[(1, both), (2, both), (3, None)]));
+
+        assert!(!is_confirmed(&[]));
+        assert!(!is_confirmed(&[(1, None)]));
+        assert!(!is_confirmed(&[(1, both)]));
+        assert!(!is_confirmed(&[(1, both), (2, None)]));
+        assert!(!is_confirmed(&[(1, both), (2, Some(&[1, 2, 3]))]));
+    }
+}

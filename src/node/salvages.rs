@@ -1,0 +1,131 @@
+//! The old files that a salvage or a replacement of the store leaves in `store/damaged-N`.
+//!
+//! The node deletes these files once it has recovered. If the operator accepts a loss instead, the
+//! files may be the last trace of the lost rows, so they move to `store/kept-N`, where the node
+//! never touches them. The report stays in `store/damaged-N` in both cases.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use troupe_base::job::{self, Progress};
+use troupe_base::{blocking, lock, whole_file};
+use troupe_engine::Engine;
+use troupe_store::salvage::{self, SalvageReport};
+
+/// The name of the report in the directory of a salvage.
+pub(super) const REPORT_FILE: &str = "report.txt";
+
+/// The salvages of this node's store. They happen only while the store is opened. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Salvages {
+    /// The number of salvages that have a report.
+    pub(super) count: usize,
+    home: PathBuf,
+    /// The directories that still contain old files, oldest first.
+    pending: Progress<Vec<PathBuf>>,
+    /// Held while old files are deleted or moved.
+    changing: Arc<Mutex<()>>,
+}
+
+impl Salvages {
+    /// Reads the reports of the node in `home`.
+    pub(super) fn read(home: &Path) -> Salvages {
+        // The node can serve without its reports. It then deletes no files.
+        let reports = salvage::reports(home).unwrap_or_else(|error| {
+            log::warn!("cannot read the reports of earlier salvages: {error}");
+            Vec::new()
+        });
+        let pending = reports.iter().filter(|report| report.has_files);
+        Salvages {
+            count: reports.len(),
+            home: home.to_owned(),
+            pending: Progress::new(pending.map(|report| report.dir.clone()).collect()),
+            changing: Arc::default(),
+        }
+    }
+
+    /// Returns the directories of the salvages from which the node has not recovered yet.
+    pub(super) fn pending(&self) -> Vec<PathBuf> {
+        self.pending.get()
+    }
+
+    /// Waits until the node has recovered, and then deletes the old files.
+    pub(super) async fn clean_up_after_recovery(self, engine: Engine) {
+        while !has_recovered(&engine) && !self.pending().is_empty() {
+            job::next_second().await;
+        }
+        if self.pending().is_empty() {
+            return;
+        }
+
+        let salvages = self.clone();
+        let removed = blocking::run_or_inline(move || {
+            let _changing = lock(&salvages.changing);
+            salvage::remove_damaged_files(&salvages.home)
+        });
+        match removed.await.map_err(io::Error::other).flatten() {
+            Ok(()) => log::info!(
+                "the node has recovered from the damage to its store, and has deleted the old files"
+            ),
+            Err(error) => log::warn!(
+                "the node has recovered from the damage to its store, but cannot delete the old \
+                 files, and will try again at its next start: {error}"
+            ),
+        }
+        self.pending.lock().clear();
+    }
+
+    /// Moves the old files to directories that the node never deletes, and returns those
+    /// directories. Blocks until the change is durable.
+    pub(super) fn keep_files(&self) -> io::Result<Vec<PathBuf>> {
+        let _changing = lock(&self.changing);
+        if self.pending().is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let reports = salvage::reports(&self.home)?;
+        let with_files = reports.iter().filter(|report| report.has_files);
+        let kept = with_files.map(keep).collect::<io::Result<_>>()?;
+        self.pending.lock().clear();
+        Ok(kept)
+    }
+}
+
+/// Returns whether the node's shards, its incarnation and its control plane are all in sync.
+fn has_recovered(engine: &Engine) -> bool {
+    // An empty store has no recovering shards until it has received the layout.
+    engine.control.is_current()
+        && engine.control.snapshot().layout.is_assigned()
+        && !engine.control.status().is_recovering_promises
+        && engine.data_loss.warning().is_none()
+        && engine.data_loss.recovering_shards() == 0
+}
+
+/// Renames the directory of a salvage to the first free name `kept-N`, and returns the new path.
+fn keep(report: &SalvageReport) -> io::Result<PathBuf> {
+    let numbered = |number: u32| report.dir.with_file_name(format!("kept-{number}"));
+    let mut number = 1;
+    while fs::exists(numbered(number))? {
+        number += 1;
+    }
+    let kept = numbered(number);
+    fs::rename(&report.dir, &kept)?;
+    kept.parent().map_or(Ok(()), whole_file::sync_dir)?;
+    log::warn!(
+        "the damaged files of the store are kept in {}: remove that directory when you no longer \
+         need them",
+        kept.display()
+    );
+
+    // The copy only keeps the salvage counted, so a full disk must not block the operator here.
+    let copied = whole_file::create_dir(&report.dir)
+        .and_then(|()| whole_file::write(&report.dir.join(REPORT_FILE), report.text.as_bytes()));
+    if let Err(error) = copied {
+        log::warn!(
+            "cannot copy the report to {}: {error}",
+            report.dir.display()
+        );
+    }
+    Ok(kept)
+}
