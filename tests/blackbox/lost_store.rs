@@ -30,7 +30,7 @@ fn a_store_that_is_gone_is_neither_made_anew_nor_mapped() {
             .unwrap();
         let said = refusal(&home);
         assert!(
-            said.contains("store/db: `data.mdb`") && said.contains("restore a snapshot"),
+            said.contains("store/db: ") && said.contains("restore a snapshot"),
             "{said}"
         );
         assert_eq!(fs::metadata(&data).unwrap().len(), bytes);

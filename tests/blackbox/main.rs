@@ -20,6 +20,7 @@ mod configuration;
 mod connections;
 mod correlation;
 mod cors;
+mod damage;
 mod damaged_backup;
 mod delete_batch;
 mod dropped_polls;

@@ -1,10 +1,7 @@
-//! Rows that a disk damaged, and counters that are wrong.
+//! Scrubs and compactions, and the commands that control them.
 
 use serde_json::json;
-use troupe_harness::home::{damage, hide_rows};
-use troupe_harness::{Home, Node, check_error, wait_for_text, wait_until};
-
-const VALUE: &str = "the value that the disk is going to damage";
+use troupe_harness::{Home, Node, wait_for_text, wait_until};
 
 /// Runs a repair and returns its report once it is over.
 pub(crate) fn repair(node: &Node, kind: &str, command: &str) -> String {
@@ -43,46 +40,6 @@ fn worker(node: &Node) -> serde_json::Value {
 }
 
 #[test]
-fn a_damaged_item_is_named_and_a_wrong_count_is_corrected() {
-    let node = Node::dev();
-    let client = node.client();
-    client.put("pk", "victim", None, VALUE).expect(204);
-    client.fill("miscounted", &["a", "b", "c", "d", "e"]);
-    client.fill("hidden", &["hidden", "shown"]);
-    let home = node.stop();
-    let dir = home.path().join("node");
-    damage(&dir, VALUE.as_bytes(), &VALUE.to_uppercase().into_bytes());
-    // Entries, conflicts, values, bytes and rows of the partition.
-    damage(
-        &dir,
-        b"miscounted\x05\x00\x05\x05\x05",
-        b"miscounted\x07\x00\x05\x05\x05",
-    );
-    assert!(hide_rows(&dir, |key| key.len() > 16 && key[16..] == *b"hidden") > 0);
-
-    let node = Node::dev_in(home, &[]);
-    let client = node.client();
-    check_error(&client.get("pk", "victim"), 500, "InternalError");
-    let entries =
-        |pk: &str| client.index(&[("prefix", pk)]).json()["partitionKeys"][0]["entries"].clone();
-    assert_eq!(entries("miscounted"), 5, "its row has a checksum");
-    assert_eq!(entries("hidden"), 2, "nobody has counted the items");
-    let said = repair(&node, "recount", "start");
-    assert!(
-        said.contains("last recount: 1 damaged items, 0 of them replaced, 1 partitions corrected"),
-        "{said}"
-    );
-    assert_eq!(entries("hidden"), 1);
-    let said = repair(&node, "scrub", "start");
-    assert!(
-        said.contains("0 partitions corrected")
-            && said.contains("no other node holds a copy of it"),
-        "{said}"
-    );
-    assert!(node.log().contains("victim"));
-}
-
-#[test]
 fn a_repair_that_was_paused_is_still_so_after_a_restart_and_goes_on() {
     let node = Node::dev();
     node.client().fill("pk", &["a", "b"]);
@@ -115,7 +72,10 @@ fn a_repair_that_was_paused_is_still_so_after_a_restart_and_goes_on() {
     );
     set_rate(&node, "1GiB");
     let said = repair(&node, "scrub", "resume");
-    assert!(said.contains("last scrub: 0 damaged items"), "{said}");
+    assert!(
+        said.contains("last scrub: 0 partitions corrected"),
+        "{said}"
+    );
 }
 
 #[test]

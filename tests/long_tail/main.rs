@@ -19,5 +19,6 @@ mod clones;
 mod damaged_replicas;
 mod flipped_bits;
 mod new_users;
+mod random_damage;
 mod reverts;
 mod surge;

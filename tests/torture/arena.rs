@@ -48,6 +48,8 @@ pub(crate) struct Member {
     pub(crate) hindrances: usize,
     /// Whether it lost data and has not recovered yet.
     pub(crate) is_recovering: bool,
+    /// Whether a fault has damaged its store.
+    pub(crate) was_damaged: bool,
     /// A fault under which the process may end by itself.
     pub(crate) may_end: bool,
     /// Seconds by which its clock is ahead while no fault has set it.
@@ -101,6 +103,7 @@ impl Arena {
             is_cut_off: false,
             hindrances: 0,
             is_recovering: false,
+            was_damaged: false,
             may_end: false,
             clock_offset_s: plan.standing.clock_offset_s(plan.seed, at),
         };

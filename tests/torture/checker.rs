@@ -7,6 +7,7 @@ use crate::holdings::{Holdings, ResourceUse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
+use troupe_harness::damage::check_no_report;
 
 /// How many more file descriptors than at the start are allowed, for example for new links.
 const FILES_MORE_MAX: u64 = 48;
@@ -56,7 +57,7 @@ pub(crate) fn check(arena: &mut Arena, mut books: Books, at_rest: &Holdings) -> 
     calm.ok()
 }
 
-/// No node has panicked.
+/// Checks that no node has panicked, or has reported damage that was not injected.
 pub(crate) fn check_logs(arena: &Arena) {
     for at in 0..arena.members.len() {
         if let Some(line) = arena
@@ -65,6 +66,10 @@ pub(crate) fn check_logs(arena: &Arena) {
             .find(|line| line.contains("panicked at"))
         {
             arena.findings.add(format!("node {at} panicked: {line}"));
+        }
+        if !arena.members[at].was_damaged {
+            let checked = check_no_report(&arena.meta(at), &arena.log(at));
+            arena.findings.check(&format!("node {at}"), checked);
         }
     }
 }

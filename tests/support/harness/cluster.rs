@@ -245,6 +245,15 @@ impl Cluster {
         self.members[at].node.is_some()
     }
 
+    /// Fails the test if the process of a started node has ended by itself.
+    #[track_caller]
+    pub fn check_running(&mut self, at: usize) {
+        let node = self.members[at].node.as_mut().expect("it was started");
+        if let Some(status) = node.process().has_ended() {
+            panic!("node {at} has ended with {status}:\n{}", node.log());
+        }
+    }
+
     /// The folder of a node that is not running.
     pub fn home(&self, at: usize) -> &Home {
         self.members[at]

@@ -16,6 +16,7 @@ mod cli;
 mod cluster;
 mod config;
 mod connection;
+pub mod damage;
 pub mod events;
 pub mod flood;
 pub mod fuse;

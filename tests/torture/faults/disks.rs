@@ -5,11 +5,11 @@ use crate::arena::Arena;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom, Write};
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use troupe_harness::damage::{flip_at, store_file};
 use troupe_harness::network::PREFIX;
 
 fn problem(error: impl std::fmt::Display) -> String {
@@ -178,47 +178,17 @@ fn copy(from: &Path, to: &Path) -> Result<(), String> {
     }
 }
 
-/// Single bits of the tree's file, while the node is stopped. The meta pages at its beginning are
-/// spared.
+/// Flips three bits of the tree's file while the node is stopped. The node must then repair itself.
 pub(super) fn flip_bits(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
-    const META_PAGES: u64 = 2 * 4096;
     arena.allows_damage = true;
+    arena.lost_data = true;
+    arena.members[at].was_damaged = true;
     arena.stop(&[at]);
-    let path = troupe_harness::home::find(&arena.meta(at), "data.mdb").ok_or("no data.mdb")?;
-    let mut file = File::options()
-        .read(true)
-        .write(true)
-        .open(path)
-        .map_err(problem)?;
+
+    let file = store_file(&arena.meta(at), "data.mdb");
     let length = file.metadata().map_err(problem)?.len();
     for _ in 0..3 {
-        let mut byte = [0];
-        let place = SeekFrom::Start(rng.random_range(META_PAGES..length.max(META_PAGES + 1)));
-        file.seek(place)
-            .and_then(|_| file.read_exact(&mut byte))
-            .map_err(problem)?;
-        byte[0] ^= 1 << rng.random_range(0..8);
-        file.seek(place)
-            .and_then(|_| file.write_all(&byte))
-            .map_err(problem)?;
+        flip_at(&file, rng.random_range(0..length), rng.random_range(0..8));
     }
-    let begun = Instant::now();
-    match arena.start_node(at) {
-        // A node that cannot start names the next step, and the operator takes it.
-        Err(error)
-            if error.contains("instead move everything") && !error.contains("If it is lost") =>
-        {
-            arena.say("it does not start on what the disk damaged, and gets an empty one");
-            arena.lost_data = true;
-            remove_contents(&arena.meta(at), &["node_key"]).map_err(problem)?;
-            return start_recovering(arena, at, rng);
-        }
-        Err(error) => arena.findings.add(error),
-        Ok(_) => {}
-    }
-    arena.say(&format!(
-        "started on a damaged store after {:.1} s",
-        (Instant::now() - begun).max(Duration::ZERO).as_secs_f64()
-    ));
-    Ok(())
+    start_recovering(arena, at, rng)
 }

@@ -11,6 +11,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+use troupe_harness::damage::check_no_report;
 use troupe_harness::network::{self, PREFIX};
 use troupe_harness::{
     Admin, BUCKET, Cli, Config, KEY, Process, RPC_SECRET, Request, Response, free_address, program,
@@ -143,7 +144,7 @@ impl Rig {
     }
 
     /// Checks the ledger through each node. A quorum would hide one node's loss, so no node may
-    /// report one.
+    /// report one. A power cut must not look like damage either.
     pub(super) fn check(&mut self) -> Result<(), String> {
         for at in 0..self.nodes.len() {
             let pages = self.wait("a read is served", |rig| {
@@ -158,6 +159,8 @@ impl Rig {
             if let Some(line) = log.lines().find(is_bad) {
                 return Err(format!("node {at}: {line}"));
             }
+            check_no_report(&self.nodes[at].dir.join("meta"), &log)
+                .map_err(|report| format!("node {at}: {report}"))?;
         }
         Ok(())
     }
