@@ -17,6 +17,7 @@ pub(crate) mod unlisted;
 pub(crate) mod values;
 
 use super::range::{KeyRange, successor_of_prefix};
+use crate::rows::Keyspace;
 use std::ops::Bound;
 
 /// The raw bounds of the rows `prefix ‖ key` with `key` in `range`, where no key is longer than
@@ -53,6 +54,26 @@ fn short_checksum(key: &[u8], content: &[u8]) -> [u8; 2] {
 fn verified<'r>(key: &[u8], row: &'r [u8]) -> Option<&'r [u8]> {
     let (content, checksum) = row.split_last_chunk()?;
     (*checksum == short_checksum(key, content)).then_some(content)
+}
+
+/// Returns the name of a keyspace, which is also the name of its LMDB database.
+pub(crate) fn name_of(keyspace: Keyspace) -> &'static str {
+    match keyspace {
+        Keyspace::Items => items::NAME,
+        Keyspace::Partitions => partitions::NAME,
+        Keyspace::Shards => shards::NAME,
+        Keyspace::Control => environment::CONTROL,
+        Keyspace::Environment => environment::NAME,
+        Keyspace::Names => names::NAME,
+        Keyspace::Values => values::NAME,
+        Keyspace::DeletedRuns => deleted_runs::NAME,
+        Keyspace::Expiries => expiries::NAME,
+        Keyspace::Buckets => buckets::NAME,
+        Keyspace::Outcomes => outcomes::NAME,
+        Keyspace::Unlisted => unlisted::NAME,
+        Keyspace::PartitionExpiries => expiries::BY_PARTITION,
+        Keyspace::History => crate::timelines::NAME,
+    }
 }
 
 #[cfg(test)]

@@ -2,10 +2,7 @@
 
 use super::error::OpenError;
 use crate::Epoch;
-use crate::keys::{
-    buckets, deleted_runs, environment, expiries, items, names, outcomes, partitions, shards,
-    unlisted, values,
-};
+use crate::keys::{environment, name_of};
 use crate::rows::Keyspace;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, WithoutTls};
@@ -40,26 +37,6 @@ impl Databases {
     /// The database of a keyspace.
     pub(super) fn of(&self, keyspace: Keyspace) -> &RowTable<'static> {
         &self.0[keyspace.index()]
-    }
-}
-
-/// The name of a keyspace's database.
-pub(crate) fn name_of(keyspace: Keyspace) -> &'static str {
-    match keyspace {
-        Keyspace::Items => items::NAME,
-        Keyspace::Partitions => partitions::NAME,
-        Keyspace::Shards => shards::NAME,
-        Keyspace::Control => environment::CONTROL,
-        Keyspace::Environment => environment::NAME,
-        Keyspace::Names => names::NAME,
-        Keyspace::Values => values::NAME,
-        Keyspace::DeletedRuns => deleted_runs::NAME,
-        Keyspace::Expiries => expiries::NAME,
-        Keyspace::Buckets => buckets::NAME,
-        Keyspace::Outcomes => outcomes::NAME,
-        Keyspace::Unlisted => unlisted::NAME,
-        Keyspace::PartitionExpiries => expiries::BY_PARTITION,
-        Keyspace::History => crate::timelines::NAME,
     }
 }
 

@@ -2,7 +2,8 @@
 //! machine a second map of the store's size does not fit into the address space.
 
 use super::OpenError;
-use super::environment::{Environment, WriteError};
+use super::environment::Environment;
+use super::error::WriteError;
 use super::guarded_txn::GuardedTxn;
 use super::stored_files::{StoredFiles, Verification};
 use crate::StoreError;

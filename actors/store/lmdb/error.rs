@@ -1,4 +1,4 @@
-//! Errors of opening a store.
+//! Errors of opening a store, and of committing to its LMDB environment.
 
 use crate::error::DAMAGE_ADVICE;
 use crate::integrity::lost_files::FileLoss;
@@ -178,5 +178,56 @@ impl OpenError {
 impl From<heed::Error> for FailureCause {
     fn from(error: heed::Error) -> FailureCause {
         FailureCause::Lmdb(Box::new(error))
+    }
+}
+
+/// The reason why a commit has failed. No reader sees any of its changes.
+#[derive(Debug)]
+pub(super) enum WriteError {
+    /// The environment has reached its size limit. It remains usable.
+    MapFull,
+    /// The disk is full. The environment remains usable.
+    DiskFull,
+    /// A page has failed its verification.
+    Damaged(Damage),
+    /// An operation on a file has failed, and the environment must be reopened.
+    Failed(heed::Error),
+}
+
+impl WriteError {
+    /// Converts the error for a caller that opens or copies the environment in `dir`.
+    pub(super) fn at(self, dir: &Path) -> OpenError {
+        match self {
+            WriteError::MapFull => OpenError::lmdb(dir, heed::MdbError::MapFull.into()),
+            WriteError::DiskFull => OpenError::io(dir, rustix::io::Errno::NOSPC.into()),
+            WriteError::Damaged(damage) => OpenError::damaged(dir, damage),
+            WriteError::Failed(error) => OpenError::lmdb(dir, error),
+        }
+    }
+}
+
+impl From<Damage> for WriteError {
+    fn from(damage: Damage) -> WriteError {
+        WriteError::Damaged(damage)
+    }
+}
+
+impl From<io::Error> for WriteError {
+    fn from(error: io::Error) -> WriteError {
+        WriteError::Failed(error.into())
+    }
+}
+
+impl From<heed::Error> for WriteError {
+    fn from(error: heed::Error) -> WriteError {
+        use heed::MdbError::{Corrupted, CursorFull, MapFull, PageFull, PageNotFound, Problem};
+        match error {
+            heed::Error::Mdb(MapFull) => WriteError::MapFull,
+            // LMDB reports these if it meets a damaged page that `GuardedTxn` has not verified.
+            heed::Error::Mdb(Corrupted | PageNotFound | CursorFull | PageFull | Problem) => {
+                Damage::new(format!("LMDB reports {error}")).into()
+            }
+            error => WriteError::Failed(error),
+        }
     }
 }

@@ -16,9 +16,10 @@
 
 use super::cursor::Cursor;
 use super::databases::{Databases, RowTable};
-use super::environment::{SealedCommit, WriteError};
-use super::page::{Link, Page, StoredValue};
+use super::error::WriteError;
+use super::page::{Link, Page, StoredValue, TreeId};
 use super::page_map::{Pages, Position};
+use super::stored_files::KeyspaceTrees;
 use crate::Damage;
 use crate::rows::{Keyspace, RowChange};
 use heed::{PutFlags, RwTxn};
@@ -41,8 +42,8 @@ const ROW_OVERHEAD_BYTES: usize = 16;
 pub(super) struct GuardedTxn<'t, 'e> {
     txn: &'t mut RwTxn<'e>,
     tables: &'t Databases,
-    /// The commit on which the transaction builds.
-    before: &'t SealedCommit,
+    /// The trees on which the transaction builds.
+    before: &'t KeyspaceTrees,
     pages: Pages<'t>,
     /// The leaves of `before` that the transaction may have changed, by page number.
     leaves: BTreeMap<u64, ChangedLeaf>,
@@ -73,7 +74,7 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
     pub(super) fn new(
         txn: &'t mut RwTxn<'e>,
         tables: &'t Databases,
-        before: &'t SealedCommit,
+        before: &'t KeyspaceTrees,
         pages: Pages<'t>,
     ) -> Self {
         GuardedTxn {
@@ -144,7 +145,7 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
     /// Returns the current value of a row, with the changes of this transaction. A large value is
     /// not verified, so the caller may use only its length.
     pub(super) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<&[u8]>, WriteError> {
-        self.pages.find(self.before.root(keyspace), key)?;
+        self.pages.find(self.root(keyspace), key)?;
         Ok(self.table(keyspace).get(self.txn, key)?)
     }
 
@@ -166,7 +167,7 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         key: &[u8],
     ) -> Result<Option<Position<'t>>, Damage> {
         let bounds = (Bound::Included(key), Bound::Unbounded);
-        let mut rows = Cursor::new(self.pages, self.before.root(keyspace), bounds, false);
+        let mut rows = Cursor::new(self.pages, self.root(keyspace), bounds, false);
         rows.next().transpose()
     }
 
@@ -187,7 +188,7 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         keyspace: Keyspace,
         key: &[u8],
     ) -> Result<Option<Position<'t>>, Damage> {
-        let Some(root) = self.before.root(keyspace) else {
+        let Some(root) = self.root(keyspace) else {
             return Ok(None);
         };
         let place = self.pages.locate(root, key)?;
@@ -295,7 +296,14 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
     }
 
     fn root_above(&self, place: Position<'_>) -> Option<Link> {
-        self.before.tree(place.leaf.link().tree).root
+        match place.leaf.link().tree {
+            TreeId::Rows(keyspace) => self.root(keyspace),
+            TreeId::Main | TreeId::FreeList => None,
+        }
+    }
+
+    fn root(&self, keyspace: Keyspace) -> Option<Link> {
+        self.before[keyspace.index()].root
     }
 
     fn table(&self, keyspace: Keyspace) -> &'t RowTable<'static> {

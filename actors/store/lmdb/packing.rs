@@ -21,7 +21,7 @@
 //! The fill of a page is estimated from the previous commit. That only chooses the order of the
 //! operations: a wrong estimate costs space, and never changes what the transaction stores.
 
-use super::environment::WriteError;
+use super::error::WriteError;
 use super::guarded_txn::GuardedTxn;
 use super::page::{HEADER_BYTES, ROW_HEADER_BYTES};
 use super::page_map::Position;

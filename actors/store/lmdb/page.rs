@@ -15,8 +15,8 @@
 //!
 //! No content of a page makes these functions panic, but only a verified page gives right results.
 
-use super::databases::name_of;
 use crate::Damage;
+use crate::keys::name_of;
 use crate::rows::Keyspace;
 use std::fmt;
 use std::ops::Range;

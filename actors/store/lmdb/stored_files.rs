@@ -6,12 +6,12 @@
 use super::checksum_file::{self, ChecksumTable, Header, PageTag, ReadError, digest_of};
 use super::cursor::Cursor;
 use super::data_file;
-use super::databases::name_of;
 use super::error::{OpenError, Unusable};
 use super::page::{META_PAGES, Meta, PAGE_SIZES, TreeId, TreeRecord, free_pages};
 use super::page_map::{PageMap, Pages};
 use super::page_set::PageSet;
 use crate::keys::environment::{self, FORMAT_KEY};
+use crate::keys::name_of;
 use crate::rows::Keyspace;
 use crate::{Damage, platform};
 use std::collections::BTreeSet;

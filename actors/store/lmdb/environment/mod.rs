@@ -21,7 +21,7 @@ use super::commit_check::{CommitCheck, PageChanges};
 use super::cursor::Cursor;
 use super::data_file::{self, DataFile};
 use super::databases::{Databases, clear_stale_readers, open_environment};
-use super::error::OpenError;
+use super::error::{OpenError, WriteError};
 use super::guarded_txn::GuardedTxn;
 use super::page::{Link, META_PAGES, Meta, PAGE_SIZES, TreeId, TreeRecord};
 use super::page_map::{PageMap, Pages, RecentPages};
@@ -77,19 +77,6 @@ struct Writer {
     /// Set if LMDB has made a commit that could not be sealed. A further commit would overwrite
     /// the sealed commit's meta page.
     is_ahead: bool,
-}
-
-/// The reason why a commit has failed. No reader sees any of its changes.
-#[derive(Debug)]
-pub(super) enum WriteError {
-    /// The environment has reached its size limit. It remains usable.
-    MapFull,
-    /// The disk is full. The environment remains usable.
-    DiskFull,
-    /// A page has failed its verification.
-    Damaged(Damage),
-    /// An operation on a file has failed, and the environment must be reopened.
-    Failed(heed::Error),
 }
 
 impl Environment {
@@ -232,7 +219,12 @@ impl Environment {
         }
         let recent = RecentPages::default();
         let pages = before.map.pages_with(&recent);
-        write(&mut GuardedTxn::new(&mut txn, &self.tables, &before, pages))?;
+        write(&mut GuardedTxn::new(
+            &mut txn,
+            &self.tables,
+            &before.trees,
+            pages,
+        ))?;
         txn.commit()
             .map_err(|error| self.classify_failed_commit(error))?;
 
@@ -453,44 +445,6 @@ impl SealedCommit {
 impl fmt::Debug for SealedCommit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SealedCommit({})", self.header.meta.transaction())
-    }
-}
-
-impl WriteError {
-    /// Converts the error for a caller that opens or copies the environment in `dir`.
-    pub(super) fn at(self, dir: &Path) -> OpenError {
-        match self {
-            WriteError::MapFull => OpenError::lmdb(dir, heed::MdbError::MapFull.into()),
-            WriteError::DiskFull => OpenError::io(dir, rustix::io::Errno::NOSPC.into()),
-            WriteError::Damaged(damage) => OpenError::damaged(dir, damage),
-            WriteError::Failed(error) => OpenError::lmdb(dir, error),
-        }
-    }
-}
-
-impl From<Damage> for WriteError {
-    fn from(damage: Damage) -> WriteError {
-        WriteError::Damaged(damage)
-    }
-}
-
-impl From<io::Error> for WriteError {
-    fn from(error: io::Error) -> WriteError {
-        WriteError::Failed(error.into())
-    }
-}
-
-impl From<heed::Error> for WriteError {
-    fn from(error: heed::Error) -> WriteError {
-        use heed::MdbError::{Corrupted, CursorFull, MapFull, PageFull, PageNotFound, Problem};
-        match error {
-            heed::Error::Mdb(MapFull) => WriteError::MapFull,
-            // LMDB reports these if it meets a damaged page that `GuardedTxn` has not verified.
-            heed::Error::Mdb(Corrupted | PageNotFound | CursorFull | PageFull | Problem) => {
-                Damage::new(format!("LMDB reports {error}")).into()
-            }
-            error => WriteError::Failed(error),
-        }
     }
 }
 

@@ -97,7 +97,7 @@ impl<'c> ReadAhead<'c> {
         match on_miss {
             OnMiss::Fail if !cache.holds(pages.clone()) => return Err(Absent),
             OnMiss::Wait if bytes >= READ_AHEAD_AFTER_BYTES || cache.is_cold() => {
-                cache.fetch(pages)
+                cache.fetch(pages);
             }
             OnMiss::Fail | OnMiss::Wait => {}
         }

@@ -210,7 +210,7 @@ fn a_store_that_refused_a_batch_begins_a_new_epoch_even_if_it_was_closed_cleanly
             let (sender, mut answers) = TestSender::new(&committer);
             let larger_than_the_map = Write::PutControl {
                 key: "key".into(),
-                value: vec![0; options.map_size].into(),
+                value: vec![0; options.map_size],
                 grows: true,
             };
             sender.send_writes(partition().shard(), FENCE, 1, vec![larger_than_the_map]);
