@@ -209,9 +209,12 @@ fn of_service(admin: &Admin, snapshot: &ControlSnapshot, served: usize) -> Optio
     }
 
     (served < SHARD_COUNT).then(|| {
+        let advice = match admin.node.peers().is_empty() {
+            true => "the other findings give the reason",
+            false => "start the nodes that are down, or repair the network to them",
+        };
         FindingKind::NotServed.found(format!(
-            "{served} of {SHARD_COUNT} shards can be read and written through this node: start the nodes that are down, \
-             or repair the network to them"
+            "{served} of {SHARD_COUNT} shards can be read and written through this node: {advice}"
         ))
     })
 }

@@ -84,13 +84,18 @@ Is the clock right?";
 
 /// The warning that an operator must confirm for `lost-data`.
 const DATA_LOSS_WARNING: &str = "\
-A node whose store is new or an older copy takes part in no read until each of its shards was compared with every
-other replica. This command ends the wait. Data that no running replica holds is then missing from reads: writes that
-were acknowledged by this node and by one that is down; deletions, so that deleted items come back; and changes of
-buckets and keys, so that a deleted key is valid again. All of it is repaired if those nodes return with their data.
-Use this command only if they will not. It also revokes all temporary credentials, because revocations may be missing.
-If damage to the store has destroyed rows that have no other replica, their items count as absent from then on.
-End the wait?";
+This command makes the node serve reads again although it may lack data.
+
+If the store was damaged and has no other replica, the items that its report lists count as absent from now on. The
+damaged files are kept, and you can restore those items from a backup afterwards.
+
+In a cluster, a node that has lost data waits until each of its shards was compared with every other replica. Use this
+command only if those replicas will not return. Data that no running replica holds is then missing from reads: writes
+that were acknowledged by this node and by one that is down; deletions, so that deleted items come back; and changes of
+buckets and keys, so that a deleted key is valid again.
+
+The command also revokes all temporary credentials, because revocations may be missing.
+Accept the loss?";
 
 pub(super) async fn run(
     client: &Client,

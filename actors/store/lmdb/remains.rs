@@ -301,7 +301,20 @@ impl<'f> Survey<'f> {
                 high: bounds.high.map(<[u8]>::to_vec),
             })
         };
-        self.damaged.iter().filter_map(gap).collect()
+
+        // Adjacent pages become one gap. The walk has visited them in the order of their keys.
+        let mut gaps: Vec<Gap> = Vec::new();
+        for gap in self.damaged.iter().filter_map(gap) {
+            match gaps.last_mut() {
+                Some(last)
+                    if last.keyspace == gap.keyspace && last.high.as_ref() == Some(&gap.low) =>
+                {
+                    last.high = gap.high;
+                }
+                Some(_) | None => gaps.push(gap),
+            }
+        }
+        gaps
     }
 
     /// Whether a page may be damaged that is neither a branch nor a leaf of a keyspace.

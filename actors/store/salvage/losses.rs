@@ -163,8 +163,9 @@ impl fmt::Display for Losses {
         }
         writeln!(
             f,
-            "This node has lost rows of {} shards. Items that were written shortly before the \
-             damage may have survived in these ranges:",
+            "This node has lost rows of {} shards, in the ranges below. Items that were written \
+             shortly before the damage may have survived there. `troupe bucket info ID` shows the \
+             name of a bucket.",
             self.shards.len()
         )?;
         for line in &self.lines {

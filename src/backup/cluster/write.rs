@@ -208,7 +208,9 @@ impl PartitionPlan<'_> {
 
 impl From<WriteError> for BackupError {
     fn from(error: WriteError) -> BackupError {
-        if error.class() == WriteErrorClass::CallerFault
+        if matches!(error, WriteError::DataLost) {
+            ReadError::DataLost.into()
+        } else if error.class() == WriteErrorClass::CallerFault
             || matches!(error, WriteError::InsufficientStorage(_))
         {
             BackupError::Refused(format!(
@@ -222,6 +224,14 @@ impl From<WriteError> for BackupError {
 
 impl From<ReadError> for BackupError {
     fn from(error: ReadError) -> BackupError {
-        BackupError::Unavailable(error.to_string())
+        match error {
+            // Only an operator ends this state, so a retry would not help.
+            ReadError::DataLost => BackupError::Refused(
+                "the node's disk has lost data that no other node has: read the report that `troupe status` names, \
+                 run `troupe repair lost-data`, and then run this command again"
+                    .to_owned(),
+            ),
+            error => BackupError::Unavailable(error.to_string()),
+        }
     }
 }
