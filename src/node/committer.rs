@@ -1,6 +1,6 @@
 //! The node's store and the committer that writes to it.
 
-use super::store_files::GuardedStore;
+use super::store_files::{GuardedStore, StoreFiles};
 use super::{NodeError, known_peers, vital};
 use actix::{Addr, Arbiter};
 use rand::Rng;
@@ -24,6 +24,7 @@ use troupe_store::{CommitError, Epoch};
 /// The open store, and the threads that write to it.
 pub(super) struct Committer {
     pub(super) store: Arc<NodeStore>,
+    pub(super) files: StoreFiles,
     pub(super) actor: Addr<CommitterActor>,
     pub(super) handle: CommitterHandle,
     /// The committer has its own thread, because commits block it.
@@ -40,8 +41,8 @@ impl Committer {
         beats: &Beats,
         on_broken: impl Fn() -> OnBroken,
     ) -> Result<Committer, NodeError> {
-        let guarded = GuardedStore::new(Arc::clone(&store) as _, home)
-            .map_err(|source| OpenError::io(home, source))?;
+        let files = StoreFiles::identify(home).map_err(|source| OpenError::io(home, source))?;
+        let guarded = GuardedStore::new(Arc::clone(&store) as _, files.clone());
         let arbiter = vital::arbiter(beats, "committer")?;
         let actor = CommitterActor::start_on(&arbiter.handle(), Arc::new(guarded), on_broken());
         let handle = CommitterHandle::new(actor.clone().recipient());
@@ -56,6 +57,7 @@ impl Committer {
         ];
         Ok(Committer {
             store,
+            files,
             actor,
             handle,
             arbiter,

@@ -54,6 +54,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
+use store_files::StoreFiles;
 use stored_data::ClusterData;
 use threads::ThreadCounts;
 use tokio::sync::{mpsc, watch};
@@ -62,8 +63,9 @@ use tokio::time::timeout;
 use troupe_admin::Program;
 use troupe_admin::finish_abandoned_deletions;
 use troupe_admin::health::config_mismatches;
+use troupe_base::blocking;
 use troupe_base::ids::NodeId;
-use troupe_base::job::{Progress, Stop};
+use troupe_base::job::{self, Progress, Stop};
 use troupe_base::machine::memory_limit_bytes;
 use troupe_base::wake::batch_wakes;
 use troupe_config::{Config, ListenAddr};
@@ -432,11 +434,19 @@ impl Node {
         let damage = self.committer.store.tree().damage();
         let mut changes = damage.clone();
         let found = async move { changes.wait_for(Option::is_some).await.ok()?.clone() };
-        tokio::select! {
-            name = self.stop_signals.wait() => Ok(name),
-            Some(failure) = self.failed.recv() => Err(attribute_to_damage(failure, &damage)),
-            Some(description) = found => Err(NodeError::Damaged(description)),
+        let failure = tokio::select! {
+            name = self.stop_signals.wait() => return Ok(name),
+            Some(failure) = self.failed.recv() => attribute_to_damage(failure, &damage),
+            Some(description) = found => NodeError::Damaged(description),
+        };
+
+        if matches!(failure, NodeError::Damaged(_) | NodeError::StoreBroken(_)) {
+            tokio::select! {
+                name = self.stop_signals.wait() => return Ok(name),
+                () = wait_for_files(&self.committer.files, &failure) => {}
+            }
         }
+        Err(failure)
     }
 
     /// Stops the node as [`Node::run_until_signal`] does.
@@ -513,6 +523,33 @@ pub fn rebuild_checksums(config: &Config) -> Result<(), NodeError> {
         return Err(NodeError::NothingStored(dir.clone()));
     }
     Ok(salvage::rebuild_checksums(dir)?)
+}
+
+/// Waits until the files of a store that has failed are at their paths. If they were deleted, the
+/// end of the process would destroy them, and they may be the last copy of the data.
+async fn wait_for_files(files: &StoreFiles, failure: &NodeError) {
+    let are_missing = async || {
+        let files = files.clone();
+        blocking::run(move || files.first_missing().is_some())
+            .await
+            .unwrap_or(false)
+    };
+    // A disk that hangs has not lost its files, and must not keep the node from stopping.
+    if !timeout(DAMAGED_STOP_TIMEOUT, are_missing())
+        .await
+        .unwrap_or(false)
+    {
+        return;
+    }
+
+    log::error!(
+        "{failure}. The node keeps serving the readable items, because the store's files were \
+         removed or replaced. Do not stop it before you have copied those files from /proc/{}/fd",
+        std::process::id()
+    );
+    while are_missing().await {
+        job::next_second().await;
+    }
 }
 
 /// Returns [`NodeError::Damaged`] if the store has found damage.

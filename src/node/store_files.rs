@@ -24,11 +24,15 @@ const FILES: &[&str] = &[
     "store/db/journal",
 ];
 
+/// The paths of the [`FILES`], with the identities of the files that the store has open.
+#[derive(Clone, Debug)]
+pub(super) struct StoreFiles(Vec<(PathBuf, FileId)>);
+
 /// The store as the committer uses it: commits fail with [`CommitError::FilesMissing`] for as long
 /// as one of the [`FILES`] is not at its path. Readers use the store directly.
 pub(super) struct GuardedStore {
     store: Arc<dyn Store>,
-    files: Vec<(PathBuf, FileId)>,
+    files: StoreFiles,
     /// The result of the last check, so that only a change is logged.
     was_missing: AtomicBool,
 }
@@ -40,25 +44,37 @@ struct FileId {
     inode: u64,
 }
 
-impl GuardedStore {
-    /// Records the identities of the files of `store`, which was just opened in `metadata_dir`.
-    pub(super) fn new(store: Arc<dyn Store>, metadata_dir: &Path) -> io::Result<GuardedStore> {
+impl StoreFiles {
+    /// Records the identities of the files of the store that was just opened in `metadata_dir`.
+    pub(super) fn identify(metadata_dir: &Path) -> io::Result<StoreFiles> {
         let paths = FILES.iter().map(|name| metadata_dir.join(name));
         let files = paths.map(|path| FileId::at(&path).map(|id| (path, id)));
-        Ok(GuardedStore {
+        files.collect::<io::Result<_>>().map(StoreFiles)
+    }
+
+    /// Returns the first path that no longer leads to its file.
+    pub(super) fn first_missing(&self) -> Option<&Path> {
+        let missing = self.0.iter().find(|(path, id)| id.is_gone_from(path));
+        missing.map(|(path, _)| path.as_path())
+    }
+}
+
+impl GuardedStore {
+    pub(super) fn new(store: Arc<dyn Store>, files: StoreFiles) -> GuardedStore {
+        GuardedStore {
             store,
-            files: files.collect::<io::Result<_>>()?,
+            files,
             was_missing: AtomicBool::new(false),
-        })
+        }
     }
 
     /// Checks that all files are at their paths, and logs when the result changes.
     fn check_files(&self) -> Result<(), CommitError> {
-        let missing = self.files.iter().find(|(path, id)| id.is_gone_from(path));
+        let missing = self.files.first_missing();
         let was_missing = self.was_missing.swap(missing.is_some(), Ordering::Relaxed);
 
         match (missing, was_missing) {
-            (Some((path, _)), false) => log::error!(
+            (Some(path), false) => log::error!(
                 "{} was removed, replaced or moved while the node has it open, so the node rejects \
                  all writes. Do not stop the node before you have followed the advice of the alarm \
                  `store_missing`",

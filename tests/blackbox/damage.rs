@@ -182,6 +182,44 @@ fn a_running_node_restarts_itself_and_loses_only_the_rows_of_the_damaged_page() 
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_node_whose_files_were_deleted_does_not_restart_for_damage_and_its_files_can_be_copied() {
+    let (home, config) = filled();
+    let node = Node::server(home, &config, PROVISIONED);
+    let db = meta(&node.home).join("store/db");
+    let data = node.home.path().join("link to the open file");
+    fs::hard_link(db.join("data.mdb"), &data).unwrap();
+    fs::remove_dir_all(&db).unwrap();
+    flip(&data, value(VICTIM).as_bytes());
+
+    let client = node.client();
+    client
+        .get(&partition_key(VICTIM.0), &sort_key(VICTIM.1))
+        .expect(500);
+    wait_for_text("The node keeps serving the readable items", || node.log());
+    assert_eq!(count_items(&client, 0), ITEMS_PER_PARTITION);
+
+    // The rescue of the guide: the open files are copied back, and the next start salvages them.
+    let rescued = meta(&node.home).join("rescued");
+    fs::create_dir(&rescued).unwrap();
+    for descriptor in fs::read_dir(format!("/proc/{}/fd", node.pid()))
+        .unwrap()
+        .flatten()
+    {
+        let target = fs::read_link(descriptor.path()).unwrap_or_default();
+        for name in ["data.mdb", "data.sums", "journal"] {
+            if target == db.join(format!("{name} (deleted)")) {
+                fs::copy(descriptor.path(), rescued.join(name)).unwrap();
+            }
+        }
+    }
+    let home = node.kill();
+    fs::rename(rescued, db).unwrap();
+    let mut node = Node::server(home, &config, PROVISIONED);
+    check_that_only_the_damaged_page_is_lost(&mut node);
+}
+
+#[test]
 fn a_development_node_restarts_itself_too() {
     let node = Node::dev();
     let client = node.client();
