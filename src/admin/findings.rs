@@ -117,7 +117,8 @@ async fn with_served(admin: &Admin, served: impl Future<Output = usize>) -> Vec<
             .iter()
             .filter_map(|(addr, why)| of_refusal(addr, why)),
     );
-    findings.extend(of_disk(status.disk, "this node", &snapshot).or_else(|| of_free_space(space?)));
+    let disk = of_disk(status.disk, admin.identity.node, "this node", &snapshot);
+    findings.extend(disk.or_else(|| of_free_space(space?)));
     findings.extend(of_expiry(&status, &snapshot, cluster_now()));
     findings.extend(of_peers(admin, &snapshot));
     findings.extend(of_upgrade(admin));
@@ -237,7 +238,7 @@ fn of_refusal(addr: &str, why: &Goodbye) -> Option<Finding> {
     Some(finding.about(addr))
 }
 
-fn of_disk(disk: DiskState, node: &str, snapshot: &ControlSnapshot) -> Option<Finding> {
+fn of_disk(disk: DiskState, id: NodeId, node: &str, snapshot: &ControlSnapshot) -> Option<Finding> {
     match disk {
         DiskState::Writable => None,
         DiskState::Full => Some(FindingKind::DiskFull.found(format!(
@@ -248,22 +249,23 @@ fn of_disk(disk: DiskState, node: &str, snapshot: &ControlSnapshot) -> Option<Fi
             "the disk of {node} has completed no write for seconds: check the machine's kernel log, and start the \
              machine again. If the log shows that the disk is failing, replace it"
         ))),
-        DiskState::StoreMissing => Some(of_missing_store(node, snapshot)),
+        DiskState::StoreMissing => Some(of_missing_store(id, node, snapshot)),
     }
 }
 
 /// The files that `node` has open disappear when it stops, so the advice depends on whether other
 /// nodes have replicas of its data.
-fn of_missing_store(node: &str, snapshot: &ControlSnapshot) -> Finding {
+fn of_missing_store(id: NodeId, node: &str, snapshot: &ControlSnapshot) -> Finding {
     const EXPORT: &str = "`troupe backup create --plain-secrets DIRECTORY`";
-    let next_step = if snapshot.layout.version().parameters.replication_factor > 1 {
+    let layout = &snapshot.layout;
+    let next_step = if layout.is_assigned() && !layout.may_have_unreplicated_writes(id) {
         format!(
             "Otherwise stop the node, move everything except `node_key` out of `metadata_dir`, and start the node, which \
              fetches its data from the other replicas. If other nodes have lost data too, first export it with {EXPORT}"
         )
     } else {
         format!(
-            "Otherwise DO NOT STOP OR RESTART the node, because its open files are the last copy of the data: first \
+            "Otherwise DO NOT STOP OR RESTART the node, because its open files may be the last copy of the data: first \
              export the data with {EXPORT}"
         )
     };
@@ -290,7 +292,7 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
     let ours = admin.identity.program.to_string();
     for (id, peer) in &peers {
         let node = label(*id, Some(peer));
-        findings.extend(of_disk(peer.disk, &node, snapshot).map(|finding| finding.about(id)));
+        findings.extend(of_disk(peer.disk, *id, &node, snapshot).map(|finding| finding.about(id)));
 
         if peer.link_losses >= LINK_LOSSES_REPORTED {
             let text = format!(

@@ -131,6 +131,9 @@ pub(super) fn confirm_replicas(
         }
         nodes.append(&mut others);
     }
+    if layout.may_have_unreplicated_writes(damaged) {
+        return Err("its layout lets a single replica acknowledge a write".to_owned());
+    }
     Ok(LocalOtherReplicas { nodes })
 }
 

@@ -235,3 +235,12 @@ fn a_node_keeps_its_unusable_store_if_its_shards_have_no_other_replica() {
     let errors = refusals_without_checksums(&mut cluster, &[1]);
     assert!(errors[0].contains("without another replica"), "{errors:?}");
 }
+
+#[test]
+fn a_node_keeps_its_unusable_store_if_it_may_have_acknowledged_writes_alone() {
+    let mut cluster = Cluster::start_with(3, "consistency_mode = \"dangerous\"");
+    wait_until_settled(&cluster);
+
+    let errors = refusals_without_checksums(&mut cluster, &[1]);
+    assert!(errors[0].contains("a single replica"), "{errors:?}");
+}

@@ -424,6 +424,15 @@ impl Layout {
         ShardIndex::all().any(|shard| self.is_sole_holder(node, shard))
     }
 
+    /// Returns whether `node` may have acknowledged writes that no other node has stored, because a
+    /// live version gives it a shard with a write quorum of one. That is the case with a single
+    /// replica, and in the mode `dangerous`.
+    pub fn may_have_unreplicated_writes(&self, node: NodeId) -> bool {
+        ShardIndex::all()
+            .flat_map(|shard| self.write_sets(shard))
+            .any(|set| set.write_quorum == 1 && set.nodes.contains(&node))
+    }
+
     /// Whether `node` has `shard` in a version that has retired, but that requests may still use.
     pub fn is_draining(&self, node: NodeId, shard: ShardIndex) -> bool {
         let mut draining = self.shared.draining.iter();

@@ -62,6 +62,17 @@ fn without_a_version_no_shard_has_replicas() {
 }
 
 #[test]
+fn a_node_may_have_unreplicated_writes_until_its_version_with_one_replica_retires() {
+    let is_at_risk = |versions: &[(u8, &[u8])], at| {
+        Layout::of(versions_of(versions), BTreeMap::new(), 0).may_have_unreplicated_writes(node(at))
+    };
+    assert!(is_at_risk(&[(1, &[1])], 1));
+    assert!(is_at_risk(&[(1, &[1]), (2, &[1, 2, 3])], 1));
+    assert!(!is_at_risk(&[(1, &[1]), (2, &[1, 2, 3])], 2));
+    assert!(!is_at_risk(&[(2, &[1, 2, 3])], 1));
+}
+
+#[test]
 fn a_sole_holder_is_one_that_every_live_version_gives_a_shard_and_nobody_else() {
     let is_sole = |layout: Layout| layout.is_sole_holder(node(1), shard());
     assert!(is_sole(Layout::of(
