@@ -2,6 +2,7 @@ use super::client::Client;
 use super::console;
 use super::error::CliError;
 use super::report::print;
+use super::restart::Uptime;
 use crate::logging;
 use crate::provision;
 use crate::provision::{Credentials, ProvisionError};
@@ -38,7 +39,7 @@ const CONFIG_FILE: &str = "troupe.toml";
 const GITIGNORE_FILE: &str = ".gitignore";
 const GITIGNORE: &str = "# Written by `troupe dev`, because this folder holds secret keys.\n*\n";
 
-pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError> {
+pub(super) async fn run(args: DevArgs, program: Program, uptime: &Uptime) -> Result<(), CliError> {
     super::owner::assume(&args.dir)?;
     logging::start();
 
@@ -59,6 +60,7 @@ pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError>
 
     let client = Client::at_socket(config.admin_socket())?;
     let mut node = Node::prepare(&config, program).await?;
+    uptime.start();
     // The folder is locked now, so this cannot overwrite the file of another node.
     let ready = match whole_file::replace(&args.dir, CONFIG_FILE, text.as_bytes()) {
         Ok(()) => provision(&config, &node).await,

@@ -284,9 +284,14 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
 
     let report = match cli.command {
         Command::Dev(_) if remote.is_some() => Err(RemoteError::LocalCommand.into()),
-        Command::Dev(args) => return restart::after_damage(dev::run(args, program)).await,
+        Command::Dev(args) => {
+            let node = async |uptime: &_| dev::run(args, program, uptime).await;
+            return restart::after_damage(node).await;
+        }
         Command::Server(args) => {
-            return restart::after_damage(server::run(load_as_owner()?, args, program)).await;
+            let config = load_as_owner()?;
+            let node = async |uptime: &_| server::run(config, args, program, uptime).await;
+            return restart::after_damage(node).await;
         }
         Command::Node(node::NodeCommand::Id) if remote.is_none() => node::id_from_files(&load()?),
         Command::Node(node::NodeCommand::Init) if remote.is_none() => {

@@ -4,12 +4,13 @@
 //! run of the same command, which keeps its process id and needs no service manager.
 
 use super::error::CliError;
+use std::cell::Cell;
 use std::env;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use troupe_base::clock::monotonic_now;
 use troupe_node::{NodeError, StopSignals};
@@ -21,11 +22,28 @@ const COUNT_VARIABLE: &str = "_TROUPE_DAMAGE_RESTARTS";
 /// The number of restarts in a row after which the node gives up.
 const RESTARTS_MAX: u32 = 3;
 
-/// A process that has run for this long before it finds damage begins a new count of restarts.
+/// A node whose store has been open for this long before it finds damage begins a new count of
+/// restarts.
 const COUNT_RESET_AFTER: Duration = Duration::from_secs(600);
 
 /// The time that the runtime gets to deliver a signal that has already arrived.
 const SIGNAL_DELIVERY: Duration = Duration::from_millis(10);
+
+/// The time since the node has opened its store. A salvage does not count, because the salvage of a
+/// large store alone takes longer than [`COUNT_RESET_AFTER`].
+#[derive(Debug, Default)]
+pub(super) struct Uptime(Cell<Option<Instant>>);
+
+impl Uptime {
+    /// Records that the store is open.
+    pub(super) fn start(&self) {
+        self.0.set(Some(monotonic_now()));
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.0.get().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+}
 
 /// Returns whether this process has replaced one that found damage.
 pub(super) fn has_happened() -> bool {
@@ -38,11 +56,11 @@ pub(super) fn has_happened() -> bool {
 /// # Errors
 /// The node's error, [`CliError::RepeatedDamage`] or [`CliError::Restart`].
 pub(super) async fn after_damage(
-    node: impl Future<Output = Result<(), CliError>>,
+    node: impl AsyncFnOnce(&Uptime) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let started = monotonic_now();
+    let uptime = Uptime::default();
     let mut signals = StopSignals::listen()?;
-    let damage = match node.await {
+    let damage = match node(&uptime).await {
         Err(CliError::Node(NodeError::Damaged(damage))) => damage,
         Err(CliError::Node(interrupted @ NodeError::Interrupted(_))) => {
             log::info!("{interrupted}");
@@ -60,7 +78,7 @@ pub(super) async fn after_damage(
         return Ok(());
     }
 
-    let restarts = match started.elapsed() < COUNT_RESET_AFTER {
+    let restarts = match uptime.elapsed() < COUNT_RESET_AFTER {
         true => restart_count(),
         false => 0,
     };

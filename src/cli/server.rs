@@ -55,6 +55,7 @@ pub(super) async fn run(
     config: Config,
     args: ServerArgs,
     program: Program,
+    uptime: &restart::Uptime,
 ) -> Result<(), CliError> {
     logging::start();
     // Install the handler first, because an unhandled SIGHUP ends the process.
@@ -77,6 +78,7 @@ pub(super) async fn run(
         return Ok(());
     }
     let mut node = Node::prepare(&config, program).await?;
+    uptime.start();
     warn_if_empty_beside_garage(&config, &node);
     let defaults = Defaults { bucket, key };
     let is_ready = match prepare(&config, &node, args.single_node, &defaults).await {
