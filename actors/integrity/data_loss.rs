@@ -170,7 +170,7 @@ impl DataLossStatus {
                 .await?;
         }
 
-        // A disk that went back has taken its history along. One that lost single rows has not.
+        // The commit history of a rolled-back store shows the loss. That of a salvaged store does not.
         let is_intact = self.incarnation.status().data == DataState::Intact;
         let has_lost_rows = |shard: &ShardIndex| {
             let status = self.shards.status(*shard);

@@ -144,7 +144,7 @@ fn write(mut caller: Caller, writer: u64, end: Instant) -> Vec<(String, Batch)> 
         let began = Timestamp::now();
         let node = caller.pick();
         let answer = caller.call(node, request.with_body(json!(body).to_string()));
-        // A damaged row may fail any call, and a refused batch may be stored in part.
+        // A damaged page may fail any call, and a refused batch may be stored in part.
         let is_done = answer.is_some_and(|answer| answer.status < 300);
         Call {
             began,

@@ -68,7 +68,7 @@ pub(crate) struct Caller {
     pub(crate) count: Count,
     credentials: Credentials,
     connections: BTreeMap<IpAddr, Connection>,
-    /// Whether an item whose row was damaged may be answered with 500.
+    /// Whether a request may fail with 500, because the run has damaged a page of a store.
     pub(crate) allows_damage: bool,
     /// If not, a write that is not acknowledged must be unsent, or marked as not applied.
     pub(crate) allows_unknown: bool,

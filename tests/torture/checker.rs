@@ -86,7 +86,7 @@ fn check_index(caller: &mut Caller, nodes: &[IpAddr]) -> BTreeSet<String> {
         };
         for (pk, counters) in &index {
             let counted = caller.list(node, pk, "").map(|items| count(&items));
-            if counted != Some(*counters) && !caller.allows_damage {
+            if counted != Some(*counters) {
                 caller.findings.add(format!(
                     "{pk} at {node}: the index says {counters:?}, and a count {counted:?}"
                 ));

@@ -303,7 +303,7 @@ impl Upgrade {
     fn check_no_way_back(&mut self, at: usize) -> Result<(), String> {
         let store = self.arena.meta(at).join("store/db");
         let files = || {
-            ["data.mdb", "journal"]
+            ["data.mdb", "data.sums", "journal"]
                 .map(|name| fs::read(store.join(name)).expect("a file of the store"))
         };
         let before = files();
