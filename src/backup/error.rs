@@ -67,8 +67,8 @@ pub enum BackupError {
     )]
     OtherKey(String),
     #[error(
-        "a copy of this cluster writes to {0}, or this cluster was set back to an earlier state: give the one that is not \
-         the original another repository"
+        "a copy of this cluster writes to {0}, or this cluster was rolled back, for example to a snapshot: give the \
+         copy, or the cluster that was rolled back, a new repository"
     )]
     Diverged(String),
     #[error("the object {0} has another format: use the version of `troupe` that wrote it")]
