@@ -112,6 +112,24 @@ impl SummaryChange {
     }
 }
 
+/// Whether the tree of `view` has the summary of all shards. A copy of a store has no summary until
+/// an opening has counted its partitions and stored the result.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) fn is_complete(view: &impl RowView) -> Result<bool, StoreError> {
+    let row = view.row(Keyspace::Environment, layout::COMPLETE_KEY)?;
+    Ok(row.is_some())
+}
+
+/// Returns the row that makes [`is_complete`] true.
+pub(crate) fn completion_row() -> OwnedRow {
+    OwnedRow {
+        key: layout::COMPLETE_KEY.to_vec(),
+        value: Some(vec![1]),
+    }
+}
+
 /// Loads the summary from the tree's rows and the journal's change. `view` includes the journal's
 /// rows. Returns the change that it made by counting the shards whose summary was missing or
 /// incomplete.
@@ -148,6 +166,10 @@ pub(crate) fn load(
 
     let mut unknown = unsummarised(digests, view)?;
     unknown.extend(inconsistent(digests));
+    if !is_complete(view)? {
+        // The sums that commits have stored may be only a part of their shard's sums.
+        unknown.extend(ShardIndex::all().filter(|shard| digests.holds_any(*shard)));
+    }
     let counted = count(digests, view, &unknown)?;
     digests.apply(&counted);
     Ok(counted)

@@ -97,10 +97,14 @@ pub use error::NodeError;
 pub use new_cluster::NewClusterPlan;
 pub use servers::await_bind_addrs;
 pub use signals::StopSignals;
+pub use troupe_store::salvage::RebuildOutcome;
 pub use vital::end_with_vital_threads;
 
 /// How long a node with a damaged store tries to stop in order. Its disk may hang.
 const DAMAGED_STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a node that stops after a failure waits for [`restore_checksum_file`].
+const CHECKSUM_RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Node {
@@ -406,6 +410,8 @@ impl Node {
             Ok(()) => self.stop().await,
             Err(NodeError::Damaged(damage)) => {
                 log::error!("node {} stops because its store is damaged", self.id);
+                // The stop may time out before it reaches the store.
+                restore_checksum_file(Arc::clone(&self.committer.store)).await;
                 let stopped = timeout(DAMAGED_STOP_TIMEOUT, self.stop()).await;
                 stopped.unwrap_or(Err(NodeError::Damaged(damage)))
             }
@@ -413,6 +419,7 @@ impl Node {
                 if self.k2v_port.was_opened() {
                     self.k2v.stop().await;
                 }
+                restore_checksum_file(Arc::clone(&self.committer.store)).await;
                 Err(failure)
             }
         }
@@ -496,9 +503,13 @@ impl Node {
         // After a failure or damage, the store is not marked as cleanly closed.
         let damage = store.tree().damage();
         if let Ok(failure) = failed.try_recv() {
+            restore_checksum_file(store).await;
             return Err(attribute_to_damage(failure, &damage));
         }
-        check_undamaged(&damage)?;
+        if let Err(error) = check_undamaged(&damage) {
+            restore_checksum_file(store).await;
+            return Err(error);
+        }
         if let Err(error) = store.close_clean() {
             // The last checkpoint may be the first to read a damaged page.
             check_undamaged(&damage)?;
@@ -513,16 +524,25 @@ impl Node {
 }
 
 /// Recomputes the page checksums of a stopped node's store from the present content of its pages.
-/// The next start then checks all rows.
+/// The next start then checks all rows. Changes nothing if the checksums are intact.
 ///
 /// # Errors
 /// [`NodeError`], for example if the node is running.
-pub fn rebuild_checksums(config: &Config) -> Result<(), NodeError> {
+pub fn rebuild_checksums(config: &Config) -> Result<RebuildOutcome, NodeError> {
     let dir = &config.metadata_dir;
     if !store_identity::has_store(dir) {
         return Err(NodeError::NothingStored(dir.clone()));
     }
     Ok(salvage::rebuild_checksums(dir)?)
+}
+
+/// Restores a damaged `data.sums` from memory before a stop that does not close the store cleanly.
+/// Gives up after [`CHECKSUM_RESTORE_TIMEOUT`], because the disk may hang.
+async fn restore_checksum_file(store: Arc<NodeStore>) {
+    let restored = blocking::run(move || store.tree().restore_checksum_file());
+    if timeout(CHECKSUM_RESTORE_TIMEOUT, restored).await.is_err() {
+        log::warn!("`data.sums` was not checked before the stop, because the disk is too slow");
+    }
 }
 
 /// Waits until the files of a store that has failed are at their paths. If they were deleted, the

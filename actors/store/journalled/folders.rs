@@ -184,6 +184,7 @@ impl NodeStore {
     pub fn close_clean(&self) -> Result<(), OpenError> {
         if let Err(error) = self.checkpoint() {
             log::warn!("the last checkpoint failed, so its rows stay in the journal: {error}");
+            self.tree().restore_checksum_file();
             return Ok(());
         }
 

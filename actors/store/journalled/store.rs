@@ -909,7 +909,10 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     fn load_summary(&self) -> Result<(), StoreError> {
         let replayed = SummaryChange::of_records(self.tables.load().active.summaries())?;
         let counted = summary::load(&self.digests, &self.snapshot()?, &replayed)?;
-        let rows = counted.tree_rows(&self.tree.view()?)?;
+        let mut rows = counted.tree_rows(&self.tree.view()?)?;
+        if !summary::is_complete(&self.tree.view()?)? {
+            rows.insert(0, summary::completion_row());
+        }
         // One transaction, because a part of the rows could look consistent.
         if !rows.is_empty()
             && let Err(error) = self.tree.apply(&mut rows.iter().map(OwnedRow::change))

@@ -4,6 +4,7 @@
 //! ```text
 //! "segments" ‖ shard u16 BE             →  postcard [(index u8, rows varint, digest u64 LE)] ‖ checksum
 //! "totals" ‖ bucket[32] ‖ shard u16 BE  →  postcard(BucketTotal) ‖ checksum
+//! "has-summary"                         →  1
 //! "summary", only in the journal        →  postcard: [(shard varint, index u8, rows varint, digest u64 LE)],
 //!                                                    [(bucket, [(shard varint, BucketTotal)])]
 //! ```
@@ -26,6 +27,9 @@ use troupe_base::limits::SHARD_SEGMENTS;
 pub(crate) const SEGMENTS: &[u8] = b"segments";
 pub(crate) const TOTALS: &[u8] = b"totals";
 pub(crate) const CHANGE_KEY: &[u8] = b"summary";
+/// The key of the row which records that the tree has the summary of all shards. Without that row,
+/// a missing sum is unknown instead of zero.
+pub(crate) const COMPLETE_KEY: &[u8] = b"has-summary";
 
 type ChangeRow = (
     Vec<(u16, u8, SegmentSum)>,

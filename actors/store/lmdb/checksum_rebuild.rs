@@ -4,15 +4,18 @@ use super::checksum_file::{self, ChecksumFile, ChecksumTable, Header, PageTag};
 use super::commit_check::for_each_child;
 use super::environment::read_copied_rows;
 use super::error::{OpenError, Unusable};
-use super::page::{KeyBounds, Link, Page};
+use super::page::{KeyBounds, Link, Meta, Page};
 use super::page_map::PageMap;
 use super::page_set::PageSet;
 use super::stored_files::{
-    check_stored_format, digest_of_live, read_keyspace_trees, read_live_pages, read_unverified_meta,
+    StoredFiles, Verification, check_stored_format, digest_of_live, read_keyspace_trees,
+    read_live_pages, read_unverified_meta,
 };
 use super::{damage_record, data_file, replacement};
 use crate::Damage;
+use crate::salvage::RebuildOutcome;
 use std::fs::{self, File};
+use std::io;
 use std::path::Path;
 use troupe_base::whole_file::sync_dir;
 
@@ -20,14 +23,24 @@ use troupe_base::whole_file::sync_dir;
 /// opening salvage the store. The salvage drops the malformed pages, and checks the rows against
 /// their own checksums and the summary. The caller must hold the folder's lock.
 ///
+/// Does nothing if `data.sums` is intact, because damaged pages would get valid checksums.
+///
 /// # Errors
-/// [`OpenError::Unusable`] if the roots of the keyspaces cannot be found. Nothing is changed then.
-pub(crate) fn rebuild_checksums(dir: &Path) -> Result<(), OpenError> {
+/// [`OpenError::Unusable`] if the roots of the keyspaces are damaged. Nothing is changed then.
+pub(crate) fn rebuild_checksums(dir: &Path) -> Result<RebuildOutcome, OpenError> {
     let io = |source| OpenError::io(dir, source);
     let unusable = |damage| OpenError::unusable(dir, Unusable::Structure(damage));
     replacement::finish(dir).map_err(io)?;
     let data = File::open(dir.join(data_file::NAME)).map_err(io)?;
     check_stored_format(dir)?;
+    match StoredFiles::read(dir, Verification::Roots) {
+        Ok(_) => return Ok(RebuildOutcome::NotNeeded),
+        Err(OpenError::Unusable {
+            cause: Unusable::Checksums(_),
+            ..
+        }) => {}
+        Err(error) => return Err(error),
+    }
 
     // A commit leaves few pages unwritten, so a much larger count is damage.
     let file_bytes = data.metadata().map_err(io)?.len();
@@ -37,10 +50,36 @@ pub(crate) fn rebuild_checksums(dir: &Path) -> Result<(), OpenError> {
         .filter(|meta| meta.pages() <= 2 * file_bytes / meta.page_bytes() as u64)
         .ok_or_else(|| unusable(Damage::new("`data.mdb` has no usable meta page")))?;
     let map = PageMap::new(&data, meta.page_bytes(), meta.pages(), None).map_err(io)?;
-    let trees = read_keyspace_trees(map.pages(), &meta).map_err(unusable)?;
+    let (header, table) = compute_checksums(&map, meta).map_err(unusable)?;
 
+    let reason = Damage::new("its checksums were rebuilt, so its rows must be checked");
+    let staged = dir.join(checksum_file::NAME).with_extension("new");
+    damage_record::write(dir, &reason)
+        .and_then(|()| ChecksumFile::create(&staged, &header, &table))
+        .and_then(|()| fs::rename(&staged, dir.join(checksum_file::NAME)))
+        .and_then(|()| sync_dir(dir))
+        .map_err(io)?;
+    Ok(RebuildOutcome::Rebuilt)
+}
+
+/// Whether the pages of `data` have the digest in `sealed`. If they do, all pages are intact, and a
+/// checksum that does not match its page is out of date. Reads the whole file.
+pub(super) fn matches_digest(mut data: &File, sealed: &Header) -> bool {
+    // An unreadable sector must be found by a system call, because the map would raise SIGBUS.
+    if io::copy(&mut data, &mut io::sink()).is_err() {
+        return false;
+    }
+    let meta = sealed.meta;
+    PageMap::new(data, meta.page_bytes(), meta.pages(), None).is_ok_and(|map| {
+        compute_checksums(&map, meta).is_ok_and(|(header, _)| header.digest == sealed.digest)
+    })
+}
+
+/// Computes the content of `data.sums` for the commit `meta` from the unverified pages of `map`.
+fn compute_checksums(map: &PageMap, meta: Meta) -> Result<(Header, ChecksumTable), Damage> {
+    let trees = read_keyspace_trees(map.pages(), &meta)?;
     let mut rebuild = Rebuild {
-        map: &map,
+        map,
         table: ChecksumTable::with_capacity(map.count()),
         visited: PageSet::default(),
     };
@@ -54,16 +93,9 @@ pub(crate) fn rebuild_checksums(dir: &Path) -> Result<(), OpenError> {
     let header = Header {
         meta,
         digest: digest_of_live(&live, &rebuild.table),
-        copied_rows: read_copied_rows(map.pages(), &trees).map_err(unusable)?,
+        copied_rows: read_copied_rows(map.pages(), &trees)?,
     };
-
-    let reason = Damage::new("its checksums were rebuilt, so its rows must be checked");
-    let staged = dir.join(checksum_file::NAME).with_extension("new");
-    damage_record::write(dir, &reason)
-        .and_then(|()| ChecksumFile::create(&staged, &header, &rebuild.table))
-        .and_then(|()| fs::rename(&staged, dir.join(checksum_file::NAME)))
-        .and_then(|()| sync_dir(dir))
-        .map_err(io)
+    Ok((header, rebuild.table))
 }
 
 struct Rebuild<'m> {

@@ -21,13 +21,15 @@
 //! 2. the fresh pages are well formed, and all keys lie between the separator keys above them;
 //! 3. the rows of the fresh leaves are the rows of the replaced leaves with the changes applied.
 //!
+//! For a keyspace, it also checks the flags and the numbers of leaves and rows in the main tree.
+//!
 //! It also proves that the free list has gained the replaced pages and lost the fresh ones. The
 //! replaced pages are found by walking the old trees, and not from the free list, because LMDB takes
 //! the number of a freed page from the page's own header, which may be damaged.
 
 use super::checksum_file::{PageTag, digest_of};
 use super::cursor::Cursor;
-use super::page::{KeyBounds, Link, Page, StoredValue, TreeId, free_pages};
+use super::page::{KeyBounds, Link, Page, StoredValue, TreeId, TreeRecord, free_pages};
 use super::page_map::{PageMap, Position, RecentPages};
 use super::page_set::PageSet;
 use crate::Damage;
@@ -66,6 +68,26 @@ struct TreeDifference<'m> {
     replaced_leaves: Vec<Page<'m>>,
 }
 
+impl TreeDifference<'_> {
+    /// Checks that the record `new` is the record `old` with this difference applied. A salvage
+    /// relies on the number of leaves to tell whether a keyspace has lost any.
+    fn check_record(&self, old: TreeRecord, new: TreeRecord) -> Result<(), Damage> {
+        let after = |before: u64, count: fn(&[Page<'_>]) -> usize| {
+            before
+                .wrapping_add(count(&self.fresh_leaves) as u64)
+                .wrapping_sub(count(&self.replaced_leaves) as u64)
+        };
+        let leaves = after(old.leaves, |leaves| leaves.len());
+        let rows = after(old.rows, |leaves| leaves.iter().map(Page::nodes).sum());
+        if (new.flags, new.leaves, new.rows) != (old.flags, leaves, rows) {
+            return Err(Damage::new(
+                "a commit has written a wrong row to the main tree",
+            ));
+        }
+        Ok(())
+    }
+}
+
 impl<'m> CommitCheck<'m> {
     pub(super) fn new(map: &'m PageMap, live: &'m PageSet) -> CommitCheck<'m> {
         CommitCheck {
@@ -79,15 +101,15 @@ impl<'m> CommitCheck<'m> {
 
     /// Checks the pages of the main tree. Its rows are the roots that the caller then passes to
     /// [`CommitCheck::keyspace`].
-    pub(super) fn main_tree(&mut self, old: Option<Link>, new: Option<Link>) -> Result<(), Damage> {
+    pub(super) fn main_tree(&mut self, old: TreeRecord, new: TreeRecord) -> Result<(), Damage> {
         self.compare(old, new).map(drop)
     }
 
     /// Checks the tree of a keyspace. `changes` must ascend by key, without duplicates.
     pub(super) fn keyspace(
         &mut self,
-        old: Option<Link>,
-        new: Option<Link>,
+        old: TreeRecord,
+        new: TreeRecord,
         changes: &[RowChange<'_>],
     ) -> Result<(), Damage> {
         let difference = self.compare(old, new)?;
@@ -108,7 +130,7 @@ impl<'m> CommitCheck<'m> {
                     None => false,
                 },
                 // LMDB silently skips a deletion if a damaged page hides the row.
-                None => was_in_replaced_leaf || pages.find(new, change.key)?.is_none(),
+                None => was_in_replaced_leaf || pages.find(new.root, change.key)?.is_none(),
             };
             if !is_applied {
                 let tree = TreeId::Rows(change.keyspace);
@@ -119,13 +141,38 @@ impl<'m> CommitCheck<'m> {
         old_rows.try_for_each(|old_row| self.check_unchanged(old_row, new_rows.next()))?;
         match new_rows.next() {
             Some(row) => Err(row.leaf.link().damage("has a row that was not written")),
-            None => Ok(()),
+            None => difference.check_record(old, new),
         }
     }
 
-    /// Checks the tree of the free list.
-    pub(super) fn free_list(&mut self, old: Option<Link>, new: Option<Link>) -> Result<(), Damage> {
+    /// Checks the tree of the free list. Call it after the other trees are checked. `transaction` is
+    /// the id of this commit, and `oldest_read` the id of the oldest commit that is still read.
+    ///
+    /// The key of a row is the id of the transaction that freed its pages. A lowered id would let
+    /// LMDB reuse pages that a reader needs. LMDB itself removes and rewrites only rows with ids
+    /// below `oldest_read` (see `mdb_freelist_save`), and adds one row for `transaction`.
+    pub(super) fn free_list(
+        &mut self,
+        old: TreeRecord,
+        new: TreeRecord,
+        oldest_read: u64,
+        transaction: u64,
+    ) -> Result<(), Damage> {
         let difference = self.compare(old, new)?;
+        let old_ids = transaction_ids(&difference.replaced_leaves)?;
+        let new_ids = transaction_ids(&difference.fresh_leaves)?;
+        let earlier_ids = new_ids.strip_suffix(&[transaction]);
+        let is_pinned = |id: &&u64| **id >= oldest_read;
+        let pinned_ids = earlier_ids.unwrap_or(&new_ids).iter().filter(is_pinned);
+        let are_ids_right = new_ids.is_sorted_by(|earlier, later| earlier < later)
+            && (earlier_ids.is_some() || self.replaced.is_empty())
+            && pinned_ids.eq(old_ids.iter().filter(is_pinned));
+        if !are_ids_right {
+            return Err(Damage::new(
+                "a commit has listed free pages under a wrong transaction",
+            ));
+        }
+
         let digest = |leaves| {
             rows_of(leaves).try_fold(0_u64, |sum, row| {
                 let list = self.map.pages().value(&row.value()?)?;
@@ -153,16 +200,12 @@ impl<'m> CommitCheck<'m> {
         })
     }
 
-    fn compare(
-        &mut self,
-        old: Option<Link>,
-        new: Option<Link>,
-    ) -> Result<TreeDifference<'m>, Damage> {
+    fn compare(&mut self, old: TreeRecord, new: TreeRecord) -> Result<TreeDifference<'m>, Damage> {
         let mut difference = TreeDifference::default();
-        if let Some(root) = new {
+        if let Some(root) = new.root {
             self.walk_new(root, KeyBounds::default(), &mut difference)?;
         }
-        if let Some(root) = old {
+        if let Some(root) = old.root {
             self.walk_old(root, KeyBounds::default(), &mut difference)?;
         }
         match difference.kept.first_key_value() {
@@ -303,6 +346,15 @@ fn rows_of<'m>(leaves: &[Page<'m>]) -> impl Iterator<Item = Position<'m>> {
     leaves
         .iter()
         .flat_map(|&leaf| (0..leaf.nodes()).map(move |node| Position { leaf, node }))
+}
+
+/// Returns the keys of these leaves of the free list.
+fn transaction_ids(leaves: &[Page<'_>]) -> Result<Vec<u64>, Damage> {
+    let ids = rows_of(leaves).map(|row| match row.key().try_into() {
+        Ok(bytes) => Ok(u64::from_le_bytes(bytes)),
+        Err(_) => Err(row.leaf.link().damage("has a malformed row")),
+    });
+    ids.collect()
 }
 
 fn digest_of_pages(pages: impl Iterator<Item = u64>) -> u64 {

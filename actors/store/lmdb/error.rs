@@ -115,10 +115,7 @@ pub enum Unusable {
     Checksums(String),
     /// Rows are lost without which the others cannot be used: the roots of the keyspaces, or rows
     /// of the control plane.
-    #[error(
-        "{0}, so the store cannot be salvaged: {DAMAGE_ADVICE}. If there is no other copy of the data, \
-         `troupe meta rebuild-checksums` helps if only the checksum was wrong"
-    )]
+    #[error("{0}, so the store cannot be salvaged: {DAMAGE_ADVICE}")]
     Structure(Damage),
     /// The journal is missing or damaged.
     #[error("journal: {0}")]

@@ -76,6 +76,8 @@ pub(super) struct TreeRecord {
     pub(super) pages: u64,
     pub(super) leaves: u64,
     pub(super) rows: u64,
+    /// LMDB's flags, which select the order of the keys and the layout of the leaves.
+    pub(super) flags: u16,
 }
 
 /// The part of a meta page that describes a commit.
@@ -150,6 +152,7 @@ impl TreeRecord {
             pages: counts.into_iter().fold(0, u64::saturating_add),
             leaves: u64_at(bytes, 16),
             rows: u64_at(bytes, 32),
+            flags: u16_at(bytes, 4),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! the sealed commit's meta page, main tree and free list have been verified here.
 
 use super::checksum_file::{self, ChecksumTable, Header, PageTag, ReadError, digest_of};
+use super::checksum_rebuild::matches_digest;
 use super::cursor::Cursor;
 use super::data_file;
 use super::error::{OpenError, Unusable};
@@ -82,9 +83,15 @@ impl StoredFiles {
             tags = identify_all_pages(&data, &mut map).map_err(io)?;
         }
 
-        let trees = read_keyspace_trees(map.pages(), &meta);
-        let trees =
-            trees.map_err(|damage| OpenError::unusable(dir, Unusable::Structure(damage)))?;
+        let outdated = || {
+            let fault = "has checksums that are out of date".to_owned();
+            OpenError::unusable(dir, Unusable::Checksums(fault))
+        };
+        let trees = match read_keyspace_trees(map.pages(), &meta) {
+            Ok(trees) => trees,
+            Err(_) if matches_digest(&data, &header) => return Err(outdated()),
+            Err(damage) => return Err(OpenError::unusable(dir, Unusable::Structure(damage))),
+        };
         let live = match read_live_pages(map.pages(), &meta) {
             Ok(live) => Some(live),
             Err(found) => {
@@ -95,8 +102,7 @@ impl StoredFiles {
 
         if let Some(live) = &live {
             if digest_of_live(live, map.checksums()) != header.digest {
-                let fault = "has checksums that are out of date".to_owned();
-                return Err(OpenError::unusable(dir, Unusable::Checksums(fault)));
+                return Err(outdated());
             }
             let is_lost = |page: &u64| {
                 *page >= map.count() || tags.get(*page as usize).is_some_and(Option::is_none)

@@ -86,13 +86,22 @@ pub fn remove_damaged_files(home: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// The result of [`rebuild_checksums`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RebuildOutcome {
+    /// `data.sums` was missing or damaged, and has been replaced.
+    Rebuilt,
+    /// `data.sums` is intact, and no file was changed.
+    NotNeeded,
+}
+
 /// Computes new checksums from the pages of a stopped node as they are. Damage that has left a page
 /// well formed becomes undetectable, except in rows that have checksums of their own. The next
-/// opening salvages the store, which checks those rows.
+/// opening salvages the store, which checks those rows. An intact `data.sums` is never replaced.
 ///
 /// # Errors
 /// [`OpenError`], for example if the node runs. The store is then unchanged.
-pub fn rebuild_checksums(home: &Path) -> Result<(), OpenError> {
+pub fn rebuild_checksums(home: &Path) -> Result<RebuildOutcome, OpenError> {
     let dir = files_folder(home);
     let _store_lock = lock_store(home)?;
     finish_interrupted(home)?;

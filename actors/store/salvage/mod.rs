@@ -20,7 +20,9 @@ mod items;
 mod losses;
 mod names;
 
-pub use folders::{SalvageReport, rebuild_checksums, remove_damaged_files, reports};
+pub use folders::{
+    RebuildOutcome, SalvageReport, rebuild_checksums, remove_damaged_files, reports,
+};
 pub(crate) use folders::{finish_interrupted, lock_store, replace_with_empty, salvage};
 pub use losses::Losses;
 
@@ -28,6 +30,7 @@ use crate::journal::log::{ReplayStart, read_unapplied};
 use crate::journal::{JournalError, JournalFile, JournalHeader};
 use crate::journalled::{JournalledSnapshot, marks};
 use crate::keys::environment::{self, APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY};
+use crate::keys::summary::COMPLETE_KEY;
 use crate::keys::{outcomes, shards};
 use crate::lmdb::OpenError;
 use crate::memtable::Memtable;
@@ -35,7 +38,7 @@ use crate::rows::{Keyspace, RowChange, RowView};
 use crate::segments::SummaryChange;
 use crate::timelines::Timelines;
 use crate::tree::Tree;
-use crate::{CommitError, Damage, StoreError};
+use crate::{CommitError, Damage, StoreError, summary};
 use std::ops::Bound;
 use troupe_base::limits::CHECKPOINT_STEP_BYTES_MAX;
 
@@ -128,13 +131,13 @@ pub fn copy(
         copy_keyspace(&view, keyspace, destination, &mut losses)?;
     }
 
-    // A copy of a store gets its summary at its first opening, together with its journal.
-    let journalled_sums = replayed.map(|_| &journalled_sums);
+    let journalled_sums = has_summary(&view, gaps)?.then_some(&journalled_sums);
     losses.add_missing_items(&view, gaps, journalled_sums, &digests)?;
     losses.describe_gaps_of_items(&view, gaps, &names, &destination.view()?)?;
     losses.add_gaps_of_other_rows(gaps);
     mark_shards(&losses, destination)?;
 
+    destination.apply(&mut std::iter::once(summary::completion_row().change()))?;
     marks::write_format(destination, environment::read_format(&view)?)?;
     if let Some((header, start)) = replayed {
         marks::write_opening(destination, header, start.openings)?;
@@ -142,6 +145,13 @@ pub fn copy(
         marks::apply(destination, std::iter::empty(), &applied)?;
     }
     Ok(losses)
+}
+
+/// Whether the damaged store is known to have a complete summary. A journal does not prove that,
+/// because the first opening of a copy records its journal before it counts the partitions.
+fn has_summary(view: &impl RowView, gaps: &[Gap]) -> Result<bool, StoreError> {
+    let hides_row = |gap: &Gap| gap.contains(Keyspace::Environment, COMPLETE_KEY);
+    Ok(!gaps.iter().any(hides_row) && summary::is_complete(view)?)
 }
 
 /// Fails if `gaps` include rows that no peer can replace one by one.

@@ -41,7 +41,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use troupe_base::limits::CHECKSUM_FILE_HEADROOM_PAGES;
 use troupe_base::{lock, whole_file};
 
@@ -74,6 +74,8 @@ struct Writer {
     checksums: ChecksumFile,
     /// The pages that the sealed commit uses.
     live: PageSet,
+    /// The earlier commits that readers may still use, with their transaction ids, oldest first.
+    earlier: Vec<(u64, Weak<SealedCommit>)>,
     /// Set if LMDB has made a commit that could not be sealed. A further commit would overwrite
     /// the sealed commit's meta page.
     is_ahead: bool,
@@ -158,6 +160,7 @@ impl Environment {
             writer: Mutex::new(Writer {
                 checksums,
                 live: live.unwrap_or_default(),
+                earlier: Vec::new(),
                 is_ahead: false,
             }),
             tables: Databases::open(&env).map_err(lmdb)?,
@@ -271,13 +274,12 @@ impl Environment {
     }
 
     fn restore_checksums(&self, writer: &Writer, pages: Range<u64>) -> io::Result<()> {
-        // After a failed seal, the table in memory has checksums that the file rightly lacks.
-        if writer.is_ahead {
-            return Ok(());
-        }
         let sealed = self.sealed();
         let checksums = &writer.checksums;
-        if checksums.restore(&sealed.header, sealed.map.checksums(), pages)? {
+        let has_differed = checksums.restore(&sealed.header, sealed.map.checksums(), pages)?;
+        // After a failed seal, the table in memory has checksums that an intact file lacks. Writing
+        // them is harmless, because the sealed commit does not use their pages.
+        if has_differed && !writer.is_ahead {
             log::error!(
                 "{}: `data.sums` was damaged, and is restored from memory: check the disk",
                 self.dir.display()
@@ -339,7 +341,10 @@ impl Environment {
         let meta = self.read_committed_meta(&before, pin.id() as u64)?;
 
         let map = before.map.grown_to(&self.data, meta.pages())?;
-        let (trees, changed) = check_commit(&before, &writer.live, &map, &meta, changes)?;
+        writer
+            .earlier
+            .retain(|(_, commit)| commit.strong_count() > 0);
+        let (trees, changed) = check_commit(&before, writer, &map, &meta, changes)?;
         let header = Header {
             meta,
             digest: digest_after(before.header.digest, &changed, map.checksums()),
@@ -361,6 +366,8 @@ impl Environment {
         for page in changed.fresh {
             writer.live.insert(page);
         }
+        let transaction = before.header.meta.transaction();
+        writer.earlier.push((transaction, Arc::downgrade(&before)));
         self.sealed.store(Arc::new(SealedCommit {
             map,
             header,
@@ -495,14 +502,14 @@ fn return_to_sealed_commit(
 /// Checks that the commit `meta` is the commit `before` with `changes` applied.
 fn check_commit(
     before: &SealedCommit,
-    live: &PageSet,
+    writer: &Writer,
     map: &PageMap,
     meta: &Meta,
     changes: &[RowChange<'_>],
 ) -> Result<(KeyspaceTrees, PageChanges), Damage> {
     let old_meta = &before.header.meta;
-    let mut check = CommitCheck::new(map, live);
-    check.main_tree(old_meta.main_tree().root, meta.main_tree().root)?;
+    let mut check = CommitCheck::new(map, &writer.live);
+    check.main_tree(old_meta.main_tree(), meta.main_tree())?;
     let trees = read_keyspace_trees(map.pages(), meta)?;
 
     // The sort is stable, so the reversal keeps the last change of each row.
@@ -515,11 +522,20 @@ fn check_commit(
     for keyspace in Keyspace::ALL {
         let start = changes.partition_point(|change| change.keyspace < keyspace);
         let end = changes.partition_point(|change| change.keyspace <= keyspace);
-        let new_root = trees[keyspace.index()].root;
-        check.keyspace(before.root(keyspace), new_root, &changes[start..end])?;
+        let index = keyspace.index();
+        check.keyspace(before.trees[index], trees[index], &changes[start..end])?;
     }
 
-    check.free_list(old_meta.free_list().root, meta.free_list().root)?;
+    let oldest_read = writer
+        .earlier
+        .first()
+        .map_or(old_meta.transaction(), |(id, _)| *id);
+    check.free_list(
+        old_meta.free_list(),
+        meta.free_list(),
+        oldest_read,
+        meta.transaction(),
+    )?;
     Ok((trees, check.finish(old_meta.pages()..meta.pages())?))
 }
 

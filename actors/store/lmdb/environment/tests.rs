@@ -128,6 +128,7 @@ proptest! {
     #[test]
     fn a_page_that_changes_before_it_gets_its_checksum_is_not_sealed(
         changes in changes(), page: Index, byte: Index, bit in 0..8_u8, is_lost_write: bool,
+        loses_checksums: bool,
     ) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(data_file::NAME);
@@ -162,6 +163,11 @@ proptest! {
         }
         assert_has(&env, &rows);
 
+        // Even after a failed seal, the checksums in memory can replace those in the file.
+        if loses_checksums {
+            fs::write(dir.path().join(checksum_file::NAME), []).unwrap();
+            env.restore_checksum_file().unwrap();
+        }
         drop(env);
         let files = StoredFiles::read(dir.path(), Verification::AllPages).unwrap();
         assert_has(&Environment::open(dir.path(), files, 64 << 20).unwrap(), &rows);
@@ -191,5 +197,50 @@ fn a_commit_that_differs_from_its_changes_is_not_sealed() {
             "the sealed meta page would be overwritten"
         );
         assert_has(&env, &rows);
+    }
+}
+
+/// Each flip leaves the page well formed, and changes no row of a keyspace.
+#[test]
+fn a_wrong_tree_record_or_transaction_id_is_not_sealed() {
+    // A node has the length of its key, the key, and the value.
+    let record = |offset: usize| (TreeId::Main, b"\x05\0items".to_vec(), 7 + offset);
+    let freed_by = |id: u64| {
+        (
+            TreeId::FreeList,
+            [&[8, 0], &id.to_le_bytes()[..]].concat(),
+            2,
+        )
+    };
+    let [flags, leaves, rows] = [4, 16, 32].map(record);
+
+    for (tree, node, offset) in [flags, leaves, rows, freed_by(3), freed_by(6)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (env, _) = filled(dir.path());
+        let changes = |byte| Changes::from([(key(1), Some(vec![byte]))]);
+        commit(&env, &changes(3)).unwrap();
+        let reader = env.sealed();
+        assert_eq!(reader.header.meta.transaction(), 3);
+        commit(&env, &changes(4)).unwrap();
+        commit(&env, &changes(5)).unwrap();
+        commit_unsealed(&env, &changes(6));
+
+        let meta = read_meta(&env.data, PAGE_BYTES, 0).unwrap().unwrap();
+        let root = match tree {
+            TreeId::Main => meta.main_tree().root,
+            _ => meta.free_list().root,
+        };
+        let at = root.unwrap().page * PAGE_BYTES as u64;
+        let mut page = [0; PAGE_BYTES];
+        env.data.read_exact_at(&mut page, at).unwrap();
+        let found = page.windows(node.len()).rposition(|bytes| bytes == node);
+        page[found.unwrap() + offset] ^= 2;
+        env.data.write_all_at(&page, at).unwrap();
+
+        let sealed = env.seal(&mut lock(&env.writer), &row_changes(&changes(6)));
+        assert!(
+            matches!(sealed, Err(WriteError::Damaged(_))),
+            "{node:?} {offset}: {sealed:?}"
+        );
     }
 }

@@ -138,6 +138,17 @@ impl LmdbTree {
         witness::write(&self.dir, self.nonce).map_err(io)
     }
 
+    /// Restores `data.sums` from memory where it is damaged, and logs a failure to do so. Call it
+    /// before a stop without [`LmdbTree::close_clean`], because a salvage has only that file.
+    pub fn restore_checksum_file(&self) {
+        if let Err(error) = self.env.restore_checksum_file() {
+            log::warn!(
+                "{}: `data.sums` cannot be restored: {error}",
+                self.dir.display()
+            );
+        }
+    }
+
     /// Subscribes to the description of the first damage that is found. From then on, the tree
     /// refuses all writes, and the next opening [salvages](crate::salvage) it. Reads of intact
     /// pages continue to work.

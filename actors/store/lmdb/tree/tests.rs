@@ -296,11 +296,22 @@ fn a_raised_store_and_its_copy_are_refused_without_a_checkpoint() {
 fn a_store_from_before_the_checksums_is_refused_as_old_and_not_as_damaged() {
     let dir = store_with(FORMAT_KEY, &[0, 0, 0, FormatVersion::FIRST.0 - 1]);
     fs::remove_file(dir.path().join("data.sums")).unwrap();
+    let files = || {
+        let paths = fs::read_dir(dir.path())
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
+        let mut files: Vec<_> = paths.map(|path| (fs::read(&path).unwrap(), path)).collect();
+        files.sort();
+        files
+    };
+    let before = files();
+
     let error = reopen(dir.path()).unwrap_err();
     assert!(
         matches!(error, OpenError::UnreleasedFormat { .. }),
         "{error}"
     );
+    assert!(files() == before);
 }
 
 #[test]

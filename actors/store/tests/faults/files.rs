@@ -4,14 +4,17 @@ use crate::for_each_seed;
 use crate::salvages::{is_intact, open_repaired};
 use crate::workload::{Acknowledged, file, new_store, options};
 use std::fs;
+use std::ops::ControlFlow;
 use std::path::Path;
 use tempfile::TempDir;
 use troupe_base::limits::{DAMAGED_STORES_MAX, UNCLEAN_STARTS_MAX};
 use troupe_store::Snapshot;
 use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::{OpenError, Unusable};
-use troupe_store::salvage::{SalvageError, rebuild_checksums, remove_damaged_files, reports};
-use troupe_test_kit::pages::{Fault, damage};
+use troupe_store::salvage::{
+    RebuildOutcome, SalvageError, rebuild_checksums, remove_damaged_files, reports,
+};
+use troupe_test_kit::pages::{Fault, MAIN_TREE, damage};
 use troupe_test_kit::random::Random;
 
 fn stopped_node(random: &mut Random) -> (TempDir, Acknowledged) {
@@ -101,6 +104,66 @@ fn a_rebuild_of_the_checksums_hides_no_damage_to_items() {
         rebuild_checksums(home).unwrap();
         acknowledged.check_salvaged_or_marked(&open_repaired(home).unwrap());
     });
+}
+
+#[test]
+fn intact_checksums_are_not_rebuilt_over_damaged_pages() {
+    for tree in ["control", MAIN_TREE] {
+        let random = &mut Random::new(1);
+        let (home, _) = stopped_node(random);
+        let home = home.path();
+        damage(&file(home, "data.mdb"), Fault::KeyBit, Some(tree), random);
+        let advice = unusable(home).to_string();
+        assert!(!advice.contains("rebuild-checksums"), "{advice}");
+
+        let checksums = fs::read(file(home, "data.sums")).unwrap();
+        assert_ne!(rebuild_checksums(home).ok(), Some(RebuildOutcome::Rebuilt));
+        assert!(fs::read(file(home, "data.sums")).unwrap() == checksums);
+        assert!(matches!(unusable(home), Unusable::Structure(_)));
+    }
+}
+
+/// A copy has no summary, and its first opening reads the index to compute one.
+#[test]
+fn a_copy_that_is_damaged_before_its_first_opening_marks_the_shards_that_lost_items() {
+    for_each_seed(6, |random| {
+        let (original, acknowledged) = stopped_node(random);
+        let home = tempfile::tempdir().unwrap();
+        let home = home.path();
+        let store = open_repaired(original.path()).unwrap();
+        store
+            .copy_to(home, &mut |_| ControlFlow::Continue(()))
+            .unwrap();
+
+        let path = file(home, "data.mdb");
+        let loses_items = random.percent(50);
+        if loses_items {
+            damage_an_item(home, random);
+        }
+        damage(&path, Fault::KeyBit, Some("partitions"), random);
+
+        let missing = acknowledged.check_salvaged(&open_repaired(home).unwrap());
+        assert!(
+            loses_items || missing.marked_shards.is_empty(),
+            "{missing:?}"
+        );
+    });
+}
+
+#[test]
+fn a_store_that_stops_for_damage_restores_its_checksums_for_the_salvage() {
+    let random = &mut Random::new(1);
+    let (home, mut acknowledged) = stopped_node(random);
+    let home = home.path();
+    let store = open_repaired(home).unwrap();
+    assert!(acknowledged.write(&store, 1, random));
+    damage_an_item(home, random);
+    assert!(!is_intact(&store));
+    fs::write(file(home, "data.sums"), []).unwrap();
+
+    store.close_clean().unwrap();
+    drop(store);
+    acknowledged.check_salvaged(&open_repaired(home).unwrap());
 }
 
 #[test]
