@@ -114,7 +114,7 @@ impl ChecksumTable {
     /// Returns the tag with which `bytes` match the checksum of `page`, or `None` if the page is
     /// damaged.
     pub(super) fn identify(&self, page: u64, bytes: &[u8]) -> Option<PageTag> {
-        let tag = PageTag(u16::try_from(crc32c::crc32c(bytes) ^ self.get(page)).ok()?);
+        let tag = PageTag(u16::try_from(crc_fast::crc32_iscsi(bytes) ^ self.get(page)).ok()?);
         tag.link_to(page).map(|_| tag)
     }
 }
@@ -142,7 +142,7 @@ impl PageTag {
 
     /// Computes the checksum of a page with this tag.
     pub(super) fn checksum(self, bytes: &[u8]) -> u32 {
-        crc32c::crc32c(bytes) ^ u32::from(self.0)
+        crc_fast::crc32_iscsi(bytes) ^ u32::from(self.0)
     }
 }
 
