@@ -182,8 +182,9 @@ pub const SLOW_COMMIT_MS: u64 = 250;
 /// disks differ less.
 pub const SLOW_COMMIT_FACTOR: u64 = 3;
 
-/// A disk that was slow has recovered after this many commits in a row that took less than
-/// [`SLOW_COMMIT_MS`] divided by [`SLOW_COMMIT_FACTOR`]. Two transactions cause as many.
+/// The number of consecutive quick commits after which a failed disk has recovered. A commit is
+/// quick if it is [`SLOW_COMMIT_FACTOR`] times faster than the commit with which the disk failed,
+/// counted as at most [`STALLED_AFTER_MS`]. Two transactions cause this many commits.
 pub const RECOVERY_COMMITS: u32 = 3;
 
 /// Milliseconds between two attempts to send a large packet over a link that has returned. An
