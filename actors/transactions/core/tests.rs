@@ -683,6 +683,19 @@ fn an_outbid_leader_pauses_ever_longer_and_tries_harder_once_it_has_proposed() {
 }
 
 #[test]
+fn an_outbid_decision_without_requests_ends_instead_of_pausing() {
+    let mut busy = Leader::proposing();
+    busy.finished();
+    let mut empty = busy.next(Vec::new());
+    assert_eq!(empty.reply(1, OUTBID), "done");
+    assert!(empty.next(create()).ballot() > RIVAL);
+
+    let nothing = Register::default();
+    let mut idle = Leader::of(Decision::settle(LeaderTerm::default(), plan(3), nothing));
+    assert_eq!(idle.outbid_for_ever(), (Vec::new(), "done".to_owned()));
+}
+
+#[test]
 fn a_leader_pauses_for_a_rival_at_work_but_not_for_ballots_that_it_has_missed() {
     let mut leader = Leader::new(plan(3));
     assert_eq!(
