@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use troupe_harness::damage::{
-    ALARM, flip, flip_at, salvage_directories, store_file, wait_for_metrics, wait_until_repaired,
+    ALARM, flip_at, salvage_directories, store_file, wait_for_metrics, wait_until_repaired,
 };
 use troupe_harness::home::find;
 use troupe_harness::wait::TIMEOUT;
@@ -56,10 +56,24 @@ fn filled() -> (Home, Config) {
 }
 
 fn damage_victim(home: &Home) {
-    flip(
-        &store_file(&meta(home), "data.mdb"),
-        value(VICTIM).as_bytes(),
-    );
+    damage_victim_in(&store_file(&meta(home), "data.mdb"));
+}
+
+/// Flips a bit in the value of [`VICTIM`]. After a split, the unused middle of the adjacent page
+/// may have a stale copy of the value. That copy is skipped, so that only one page is damaged.
+fn damage_victim_in(file: &Path) {
+    /// The offset of the header field that says where the rows of an LMDB page begin.
+    const ROWS_BEGIN_AT: usize = 14;
+
+    let page_bytes = page_size::get();
+    let data = fs::read(file).unwrap();
+    for place in memchr::memmem::find_iter(&data, &value(VICTIM)) {
+        let field = place - place % page_bytes + ROWS_BEGIN_AT;
+        let rows_begin = u16::from_ne_bytes([data[field], data[field + 1]]);
+        if place % page_bytes >= usize::from(rows_begin) {
+            flip_at(file, place as u64, 0);
+        }
+    }
 }
 
 /// Lists a partition, checks the values of its items, and returns their number.
@@ -190,7 +204,7 @@ fn a_node_whose_files_were_deleted_does_not_restart_for_damage_and_its_files_can
     let data = node.home.path().join("link to the open file");
     fs::hard_link(db.join("data.mdb"), &data).unwrap();
     fs::remove_dir_all(&db).unwrap();
-    flip(&data, value(VICTIM).as_bytes());
+    damage_victim_in(&data);
 
     let client = node.client();
     client
@@ -227,7 +241,7 @@ fn a_development_node_restarts_itself_too() {
     let node = Node::dev_in(node.stop(), &[]);
     let meta = node.home.path().join("node");
 
-    flip(&store_file(&meta, "data.mdb"), value(VICTIM).as_bytes());
+    damage_victim_in(&store_file(&meta, "data.mdb"));
     scrub(&node);
     wait_for_metrics(&meta, &[("troupe_store_salvages", 1), (ALARM, 1)]);
     node.stop();
