@@ -28,11 +28,13 @@ struct PendingHistory {
     entries: Vec<HistoryEntry>,
 }
 
-/// For a node whose shards have recovered from a loss. It may vote once this returns `true`.
-pub(crate) async fn after_recovery(router: &Router) -> bool {
+/// Adopts the peers' histories of the shards that have `recovered` from a loss. The node may vote
+/// once this returns `true`. Shards that the node has gained since are left to [`after_sync`].
+pub(crate) async fn after_recovery(router: &Router, recovered: &ShardSet) -> bool {
     let layout = router.layout();
     let mut sources = Sources::new();
-    for shard in ShardIndex::all().filter(|it| router.shards().status(*it).may_vote()) {
+    let is_complete = |shard: &ShardIndex| router.shards().status(*shard).may_vote();
+    for shard in recovered.indexes().filter(is_complete) {
         // Recovery compares with the replicas of the oldest version that names this node.
         let mut sets = layout.write_sets(shard).iter();
         let set = sets.find(|set| set.nodes.contains(&router.node()));
@@ -42,7 +44,7 @@ pub(crate) async fn after_recovery(router: &Router) -> bool {
     }
     drop(layout);
 
-    adopt(router, sources, &ShardSet::ALL, HistoryPurpose::Adoption).await
+    adopt(router, sources, recovered, HistoryPurpose::Adoption).await
 }
 
 /// For a node whose shards `synced` have caught up to a layout version. It may report them once

@@ -1,19 +1,20 @@
 //! Connects data loss detection ([`troupe_membership::incarnation`]) to this node's shards and
 //! control plane.
 
+use crate::former_shards::FormerShards;
 use crate::{adoption, lost_revocations};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::REQUEST_ID_AHEAD_MS_MAX;
+use troupe_base::lock;
 use troupe_base::process::used_shards;
-use troupe_control as control;
 use troupe_control::layout::{Layout, ShardSet};
-use troupe_control::{Command, Control, ControlError, ControlSnapshot};
+use troupe_control::{Command, Control, ControlError, ControlSnapshot, Readiness};
 use troupe_membership::Message;
 use troupe_membership::incarnation::actor::{CommitPositions, IncarnationParts, OpenedIncarnation};
 use troupe_membership::incarnation::{DataState, IncarnationHandle, LocalShards};
@@ -28,12 +29,14 @@ use troupe_transport::Peers;
 /// small steps.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often a node that lost data checks whether it has joined the cluster, or asks again for
-/// its peers' histories.
-const JOINING_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node that lost data asks again for its peers' histories.
+const ADOPTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of shards that are notified concurrently.
 const NOTIFICATIONS_MAX: usize = 64;
+
+/// Every shard that a live version assigns to this node, with its other replicas.
+type HeldShards = BTreeMap<ShardIndex, BTreeSet<NodeId>>;
 
 /// Whether this node has lost data. Cheap to clone.
 #[derive(Clone)]
@@ -43,6 +46,7 @@ pub struct DataLossStatus {
     shards: Shards,
     router: Arc<Router>,
     incarnation: IncarnationHandle,
+    former: Arc<Mutex<FormerShards>>,
     /// When the engine started. A salvage loses rows only before that.
     started: Instant,
 }
@@ -80,6 +84,7 @@ impl DataLossStatus {
             shards: router.shards().clone(),
             router,
             incarnation,
+            former: Arc::default(),
             started: monotonic_now(),
         }
     }
@@ -89,12 +94,17 @@ impl DataLossStatus {
     /// An older disk has an older layout, so a shard that has since moved away may be marked as
     /// recovering too. If it is empty, nothing ever compares or removes it, so it must not count.
     pub fn recovering_shards(&self) -> usize {
+        self.recovering().len()
+    }
+
+    /// Returns the shards that [`DataLossStatus::recovering_shards`] counts.
+    fn recovering(&self) -> ShardSet {
         let snapshot = self.control.snapshot();
         let is_held = |shard: &ShardIndex| snapshot.layout.is_holder(self.node, *shard);
         ShardIndex::all()
             .filter(|shard| self.shards.status(*shard).is_recovering())
             .filter(is_held)
-            .count()
+            .collect()
     }
 
     /// How many of the [`DataLossStatus::recovering_shards`] have lost rows and have no other replica
@@ -107,6 +117,62 @@ impl DataLossStatus {
             .filter(|shard| self.shards.status(*shard).is_clockless())
             .filter(is_alone)
             .count()
+    }
+
+    /// Marks the shards that this node may have held before its loss as recovering, and returns
+    /// when they have recovered. The incarnation actor cancels this call and makes a new one
+    /// whenever the node's shards or their replicas change.
+    async fn recover_former_shards(&self) {
+        let incarnation = self.incarnation.status().incarnation;
+        let known = lock(&self.former).of(incarnation);
+        let mut held = self.held_shards();
+        if let Some(former) = known {
+            held.retain(|shard, _| former.contains(*shard));
+        }
+
+        let shared = held.iter().filter(|(_, others)| !others.is_empty());
+        let shared = shared.map(|(shard, _)| *shard).collect();
+        self.transition(shared, Transition::DataLost).await;
+        if known.is_none() {
+            self.confirm_former_shards(incarnation, &held).await;
+        }
+        self.recovered().await;
+
+        // An accepted loss has ended the state `Lost`, and takes over nothing.
+        let recovered = held.into_keys().collect();
+        let is_lost = || matches!(self.incarnation.status().data, DataState::Lost(_));
+        while is_lost() && !adoption::after_recovery(&self.router, &recovered).await {
+            tokio::time::sleep(ADOPTION_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the voters confirm the layout that `marked` was taken from, and then records
+    /// those shards as the former shards. Never returns if the layout turns out to be outdated,
+    /// because the recovery must then start over.
+    async fn confirm_former_shards(&self, incarnation: u64, marked: &HeldShards) {
+        loop {
+            // The readiness is read first, so that the layout is at least as new.
+            let readiness = self.control.status().readiness;
+            let is_confirmed =
+                matches!(readiness, Readiness::AgreedAt(_)) && self.control.is_current();
+            if self.held_shards() != *marked {
+                // `forward_changes` misses a layout that is replaced within its interval.
+                self.incarnation.set_replicas(self.other_replicas()).await;
+                return std::future::pending().await;
+            }
+            if is_confirmed {
+                lock(&self.former).record(incarnation, marked.keys().copied().collect());
+                return;
+            }
+
+            // A node that needs no other voter, or was cut off after it had joined, gets no
+            // confirmation. Its recovery ends when all shards that it knows of have recovered.
+            let knows_shards = readiness != Readiness::Joining && !marked.is_empty();
+            if knows_shards && self.recovering_shards() == 0 {
+                return;
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
     }
 
     /// Waits until there are no [`DataLossStatus::recovering_shards`].
@@ -172,9 +238,9 @@ impl DataLossStatus {
 
         // The commit history of a rolled-back store shows the loss. That of a salvaged store does not.
         let is_intact = self.incarnation.status().data == DataState::Intact;
+        let recovering = self.recovering();
         let has_lost_rows = |shard: &ShardIndex| {
-            let status = self.shards.status(*shard);
-            status.is_clockless() || (is_intact && status.is_recovering())
+            self.shards.status(*shard).is_clockless() || (is_intact && recovering.contains(*shard))
         };
         let damaged: ShardSet = ShardIndex::all().filter(has_lost_rows).collect();
         if !damaged.is_empty() {
@@ -270,12 +336,13 @@ impl DataLossStatus {
         }
     }
 
+    fn held_shards(&self) -> HeldShards {
+        held(self.node, &self.control.snapshot().layout).collect()
+    }
+
     /// The distinct sets of other replicas of this node's shards.
     fn other_replicas(&self) -> BTreeSet<BTreeSet<NodeId>> {
-        let snapshot = self.control.snapshot();
-        held(self.node, &snapshot.layout)
-            .map(|(_, others)| others)
-            .collect()
+        self.held_shards().into_values().collect()
     }
 
     fn transition(
@@ -289,17 +356,12 @@ impl DataLossStatus {
             async move { all.transition(shard, transition).await }
         })
     }
-
-    fn is_joining(&self) -> bool {
-        self.control.status().readiness == control::Readiness::Joining
-    }
 }
 
 /// What was last forwarded to the incarnation actor and the control plane.
 struct Forwarded {
     snapshot: Arc<ControlSnapshot>,
-    /// Every shard here with its other replicas.
-    held: Arc<BTreeMap<ShardIndex, BTreeSet<NodeId>>>,
+    held: Arc<HeldShards>,
     /// Whether this node has every control plane row that it ever acknowledged.
     remembers: bool,
 }
@@ -369,28 +431,8 @@ impl LocalShards for DataLossStatus {
     }
 
     fn recover(&self) -> BoxFuture<'static, ()> {
-        let layout = self.control.snapshot().layout.clone();
-        let shared = held(self.node, &layout).filter(|(_, others)| !others.is_empty());
-        let reported = self.transition(
-            shared.map(|(shard, _)| shard).collect(),
-            Transition::DataLost,
-        );
         let node = self.clone();
-        Box::pin(async move {
-            reported.await;
-            node.recovered().await;
-            // A joining node may not know all its shards yet.
-            while node.is_joining() {
-                tokio::time::sleep(JOINING_INTERVAL).await;
-                node.recovered().await;
-            }
-
-            // An accepted loss has ended the state `Lost`, and takes over nothing.
-            let is_lost = || matches!(node.incarnation.status().data, DataState::Lost(_));
-            while is_lost() && !adoption::after_recovery(&node.router).await {
-                tokio::time::sleep(JOINING_INTERVAL).await;
-            }
-        })
+        Box::pin(async move { node.recover_former_shards().await })
     }
 
     fn accept_loss(&self) -> BoxFuture<'static, ()> {

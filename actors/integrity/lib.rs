@@ -20,6 +20,7 @@ pub mod adoption;
 pub mod audit;
 pub mod checksums;
 pub mod data_loss;
+mod former_shards;
 pub mod lost_revocations;
 mod page_check;
 pub mod repair;

@@ -364,8 +364,8 @@ pub trait LocalShards: Send + Sync + 'static {
     /// unanswered writes are void.
     fn void_acks(&self, peer: NodeId) -> BoxFuture<'static, ()>;
 
-    /// Reports data loss to every shard that has other replicas, and resolves once none is
-    /// recovering any more.
+    /// Reports data loss to every shard that has other replicas and that the node may have held
+    /// before the loss. Resolves once the node knows these shards, and none is recovering any more.
     fn recover(&self) -> BoxFuture<'static, ()>;
 
     /// Ends the recovery of every shard, because an operator accepted the loss.

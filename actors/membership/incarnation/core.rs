@@ -31,7 +31,7 @@ pub(crate) enum Event {
     Saved,
     /// A second has passed.
     Tick,
-    /// Every local shard has recovered since the last [`Effect::Recover`].
+    /// Every affected shard has recovered since the last [`Effect::Recover`].
     Recovered,
     /// An operator accepted the possible data loss.
     LossAccepted,
@@ -48,9 +48,10 @@ pub(crate) enum Effect {
     /// Make every shard void `peer`'s acknowledgements of unanswered writes, then report
     /// [`Event::AcksVoided`]. The peer's query is answered only after that.
     VoidAcks(NodeId),
-    /// Make every shard recover from its other replicas, then report [`Event::Recovered`]. A
-    /// comparison counts if it began after its peer appeared in [`IncarnationCore::answered`]. Only
-    /// emitted once the loss is durably recorded.
+    /// Make every shard that the node may have held before the loss recover from its other
+    /// replicas, then report [`Event::Recovered`]. A node without a layout must first learn which
+    /// shards those are. A comparison counts if it began after its peer appeared in
+    /// [`IncarnationCore::answered`]. Only emitted once the loss is durably recorded.
     Recover,
     /// End the recovery of all shards, because an operator accepted the loss.
     AcceptLoss,
@@ -186,8 +187,13 @@ impl IncarnationCore {
             Event::Replicas(replicas) => {
                 self.replicas = replicas;
                 self.reported = None;
-                // The loss also affects shards that the node learns of only now.
+                // The loss may also affect shards that the node learns of only now.
                 self.is_recovery_pending |= matches!(self.state.saved, SavedState::Lost(_));
+                // A gained shard could be received before the next tick, and would then be marked
+                // as recovering. Without a link, no peer would get the heartbeats.
+                if !self.linked.is_empty() {
+                    self.recover_if_pending(&mut effects);
+                }
                 self.decide(&mut effects);
             }
             Event::LinkUp(peer) => {
@@ -482,9 +488,13 @@ impl IncarnationCore {
             return;
         }
         self.is_state_durable = true;
-        // An empty disk has no layout. Until the node receives one it has no shards, and recovery
-        // would end at once.
-        if !self.replicas.is_empty() && self.is_recovery_pending {
+        self.recover_if_pending(effects);
+    }
+
+    /// Begins a pending recovery, unless a save is in flight. A node without shards recovers too,
+    /// because it would otherwise apply the loss to the shards that it gains later.
+    fn recover_if_pending(&mut self, effects: &mut Vec<Effect>) {
+        if self.is_recovery_pending && self.saving == Saving::Idle {
             self.is_recovery_pending = false;
             // A recovery can end before the next tick, and the peers must know the new incarnation
             // before it votes.
@@ -500,9 +510,7 @@ impl IncarnationCore {
             self.decide(effects);
         }
 
-        if self.is_recovery_pending && self.saving == Saving::Idle {
-            self.saved(effects);
-        }
+        self.recover_if_pending(effects);
         if self.has_unsaved_reports
             && self.saving == Saving::Idle
             && self.ticks.is_multiple_of(PEER_COMMITS_SAVE_TICKS)

@@ -188,6 +188,7 @@ impl Cluster {
         for id in (0..count).map(node_id) {
             let (node, engine) = Node::start(
                 id,
+                1,
                 &network,
                 parameters.clone(),
                 limits,
@@ -243,6 +244,23 @@ impl Cluster {
             network,
             layout,
         }
+    }
+
+    /// Starts node `at` again on an empty store, with anti-entropy. A node can be replaced once.
+    /// The former engine keeps running, so the caller must first disable that engine's transport.
+    pub async fn replace_disk(&mut self, at: usize) {
+        let id = self.nodes[at].id;
+        let (node, _) = Node::start(
+            id,
+            2,
+            &self.network,
+            self.layout.version().parameters.clone(),
+            ShardLimits::default(),
+            self.network.node(id),
+            Arbiter::current(),
+        )
+        .await;
+        self.nodes[at] = node;
     }
 
     /// Cuts node `at` off from all others.
@@ -430,13 +448,15 @@ impl Cluster {
 impl Node {
     async fn start(
         id: NodeId,
+        boot: u64,
         network: &MemoryNetwork,
         first_parameters: LayoutParameters,
         limits: ShardLimits,
         peers: Peers,
         background_thread: ArbiterHandle,
     ) -> (Node, Engine) {
-        let number = u64::from(id.0[0]);
+        // Each boot has a new store, with an id of its own.
+        let number = u64::from(id.0[0]) + ((boot - 1) << u8::BITS);
         let store = Arc::new(memory_store(Epoch(number)));
         let on_broken = Box::new(|failure: &_| panic!("{failure}"));
         let committer =
@@ -450,18 +470,18 @@ impl Node {
             store: Arc::clone(&store) as _,
             committer: CommitterHandle::new(committer),
             positions: Arc::new(positions),
-            incarnation: OpenedIncarnation::in_memory(positions(), 1, number),
+            incarnation: OpenedIncarnation::in_memory(positions(), boot, number),
         };
         let transport = EngineTransport {
             peers,
-            own: MemberId::new(id, 1, None),
+            own: MemberId::new(id, boot, None),
             on_cluster: Box::new(|_, _| ()),
         };
         let settings = EngineSettings {
             node_key: id.0,
             seed: id.0,
             about: About::default(),
-            has_peers: id != node_id(0),
+            has_peers: id != node_id(0) || boot > 1,
             first_parameters,
             limits,
             shard_threads: vec![Arbiter::current()],
@@ -469,7 +489,7 @@ impl Node {
         };
         let started = Engine::start(stores, transport, ClusterClock::start(), settings).await;
         let (engine, services) = started.expect("a store in memory can be read");
-        network.start(id, 1, services);
+        network.start(id, boot, services);
         let Engine {
             control,
             shards,

@@ -19,6 +19,7 @@ mod items;
 mod leaders;
 mod lost_rows;
 mod markers;
+mod new_disks;
 mod polls;
 mod queues;
 mod quotas;

@@ -228,23 +228,36 @@ fn an_empty_disk_is_a_loss_only_if_peers_know_the_node() {
 }
 
 #[test]
-fn recovery_waits_until_the_node_knows_its_shards() {
+fn recovery_starts_over_whenever_the_node_learns_of_other_shards() {
     let mut wiped = IncarnationCore::new(None, store(0), 2, 1);
     wiped.step(store(0), answer(B, Some(report(INCARNATION, 50))));
-    assert_eq!(
-        wiped.step(store(0), Event::Saved),
-        [],
-        "it has no layout: there is nothing to compare"
-    );
-    assert_eq!(wiped.step(store(0), Event::Recovered), []);
     let replicas = || Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])]));
-    wiped.step(store(1), replicas());
-    assert!(wiped.step(store(1), Event::Tick).contains(&Effect::Recover));
-    // The layout may come in pieces.
-    wiped.step(store(1), replicas());
+    assert_eq!(wiped.step(store(0), Event::Saved), [Effect::Recover]);
+
+    // The layout may come in pieces. Without a link, the recovery waits for the next tick.
+    assert_eq!(wiped.step(store(1), replicas()), []);
     assert_eq!(wiped.step(store(1), Event::Recovered), []);
     assert!(wiped.step(store(1), Event::Tick).contains(&Effect::Recover));
+    wiped.step(store(1), Event::LinkUp(B));
+    assert!(wiped.step(store(1), replicas()).contains(&Effect::Recover));
+
     wiped.step(store(2), Event::Recovered);
+    assert_eq!(wiped.data_state(), DataState::Intact);
+}
+
+/// Regression: the node stayed lost, and later marked the shards that it had gained as recovering.
+#[test]
+fn a_node_without_shards_ends_its_recovery_before_it_gains_shards() {
+    let mut wiped = IncarnationCore::new(None, store(0), 2, 1);
+    wiped.step(store(0), Event::LinkUp(B));
+    wiped.step(store(0), answer(B, Some(report(INCARNATION, 50))));
+    assert_eq!(wiped.step(store(0), Event::Saved), [Effect::Recover]);
+    wiped.step(store(1), Event::Recovered);
+    wiped.step(store(1), Event::Saved);
+
+    let replicas = Event::Replicas(BTreeSet::from([BTreeSet::from([B, C])]));
+    assert_eq!(wiped.step(store(1), replicas), []);
+    assert!(!wiped.step(store(1), Event::Tick).contains(&Effect::Recover));
     assert_eq!(wiped.data_state(), DataState::Intact);
 }
 
