@@ -110,7 +110,8 @@ pub(crate) struct Run {
     pub(crate) next_event_ms: Cell<u64>,
     /// Set while a settled cluster changes its layout. Clients then hardly pause.
     pub(crate) moving: Cell<Option<Moving>>,
-    /// When the last sleep ended that was so short that a node serves on at once.
+    /// When all nodes of a cluster last woke from a sleep so short that they serve at once. A
+    /// single node never sets this, because it needs no peer to know the time.
     pub(crate) short_sleep_end_ms: Cell<Option<u64>>,
     /// Whether the last machine belongs to the cluster. The others always do.
     pub(crate) last_machine: Cell<Standing>,
@@ -166,8 +167,8 @@ impl Run {
         self.phase.get() == Phase::Settled
     }
 
-    /// Whether a call that began at `began_ms` may show no expired value. After a short sleep a node
-    /// must first hear a peer, as `docs/design/time.md` says.
+    /// Whether a call that began at `began_ms` may show no expired value. After all nodes of a
+    /// cluster have slept briefly, a node must first hear a peer, as `docs/design/time.md` says.
     pub(crate) fn hides_on_time(&self, began_ms: u64) -> bool {
         const HEARD_WITHIN_MS: u64 = 3000;
         let has_just_woken = |end_ms| (end_ms..end_ms + HEARD_WITHIN_MS).contains(&began_ms);

@@ -421,7 +421,10 @@ impl World {
             episode.event, episode.machines
         ));
         self.takeover = None;
-        if episode.event == Sleep && episode.skipped_ms <= CLOCK_CORRECTION_MS_MAX {
+        let is_short_sleep =
+            episode.event == Sleep && episode.skipped_ms <= CLOCK_CORRECTION_MS_MAX;
+        let hits_all = episode.machines.len() == self.machines.len();
+        if is_short_sleep && hits_all && self.machines.len() > 1 {
             self.run.short_sleep_end_ms.set(Some(self.run.now_ms()));
         }
 
