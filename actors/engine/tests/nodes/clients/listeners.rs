@@ -7,6 +7,7 @@ use super::{Client, Served};
 use crate::oracle::{Key, Moment};
 use crate::run::{Phase, Promise, Run};
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::ids::NodeId;
@@ -41,7 +42,7 @@ pub(super) async fn listen(client: &Client) -> Served {
             run.note("listens to an item");
             let key = items::any_key(run, NOTES);
             let mut copy = Item::empty();
-            let due = stay(run, async || {
+            let due = stay(run, ready(()), async || {
                 items::keep_polling(client, key, &mut copy).await
             })
             .await;
@@ -61,7 +62,7 @@ pub(super) async fn listen(client: &Client) -> Served {
                 "listens to {:?} of {}",
                 poller.range, poller.name
             ));
-            let due = stay(run, async || poller.keep_polling(client).await).await;
+            let due = stay(run, ready(()), async || poller.keep_polling(client).await).await;
             poller.check(run, due);
             for (key, item) in poller.items() {
                 run.oracles
@@ -86,12 +87,19 @@ pub(super) async fn listen(client: &Client) -> Served {
 async fn watch(run: &Run, mut feed: impl Feed<Position: Clone + Send>) {
     let mut device = Device::default();
     let connected = run.oracles.items.borrow().now(run);
-    let due = stay(run, async || device.follow(run, connected, &mut feed).await).await;
+    let finish_reading = device.finish_reading(run);
+    let follow = async || device.follow(run, connected, &mut feed).await;
+    let due = stay(run, finish_reading, follow).await;
     device.check_caught_up(run, due);
 }
 
-/// Repeats `follow` after each failure. Returns the moment that the copy must have reached.
-async fn stay(run: &Run, mut follow: impl AsyncFnMut() -> Served) -> Moment {
+/// Repeats `follow` after each failure. Awaits `finish_reading` before the listener leaves, and
+/// returns the moment that the copy must have reached.
+async fn stay(
+    run: &Run,
+    finish_reading: impl Future<Output = ()>,
+    mut follow: impl AsyncFnMut() -> Served,
+) -> Moment {
     let following = async {
         loop {
             if let Err(error) = follow().await {
@@ -114,6 +122,7 @@ async fn stay(run: &Run, mut follow: impl AsyncFnMut() -> Served) -> Moment {
         sleep(wait).await;
         let due = run.oracles.items.borrow().now(run);
         sleep(lag).await;
+        finish_reading.await;
         run.note("a listener leaves");
         due
     };

@@ -4,13 +4,15 @@ use super::items::keys_of;
 use super::{Client, Served};
 use crate::limits::is_lowered;
 use crate::oracle::{Key, Moment};
+use crate::plan::Condition;
 use crate::run::{Promise, Run};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use troupe_base::ids::{PartitionKey, SortKey};
 use troupe_base::knob::Knob;
 use troupe_causality::Item;
@@ -24,6 +26,9 @@ const PAGES_UNTIL_READY_MAX: usize = 20;
 
 /// In a busy run, a device that returns may also find thousands of entries in the change logs.
 const BUSY_PAGES_UNTIL_READY_MAX: usize = 40;
+
+/// How long a check waits for a watch that is still reading pages, as a multiple of the usual lag.
+const READING_LAGS_MAX: u32 = 5;
 
 /// A device is locked while it is connected.
 #[derive(Default)]
@@ -39,6 +44,8 @@ pub(super) struct Device<P> {
     copy: BTreeMap<(String, String), Item<'static>>,
     position: P,
     is_ready: Arc<AtomicBool>,
+    /// Whether the watch has read all its pages, and waits for a signal.
+    is_idle: Arc<AtomicBool>,
     was_told_lost: bool,
     away_until_ms: u64,
 }
@@ -114,6 +121,7 @@ impl<P: Clone + Send> Device<P> {
         let connected = run.oracles.items.borrow().now(run);
         let mut feed = open(self.position.clone());
         let is_ready = Arc::clone(&self.is_ready);
+        let finish_reading = self.finish_reading(run);
         let lag_max = run.plan.speeds.lag_max();
         let stay = async {
             run.pause(3000).await;
@@ -130,6 +138,7 @@ impl<P: Clone + Send> Device<P> {
 
                 // A watch also starts over when the shards have moved.
                 if !was_moving && !run.is_moving() {
+                    finish_reading.await;
                     return due;
                 }
             }
@@ -150,6 +159,22 @@ impl<P: Clone + Send> Device<P> {
         Ok(())
     }
 
+    /// Returns a future that waits, for a bounded time, until the watch has no page left to read.
+    ///
+    /// The future waits only on a thin uplink, because the usual lag includes no time for pages that
+    /// queue behind other traffic. A watch that has missed a signal is idle, and gets no more time.
+    pub(super) fn finish_reading<'r>(&self, run: &'r Run) -> impl Future<Output = ()> + use<'r, P> {
+        let is_idle = Arc::clone(&self.is_idle);
+        async move {
+            let is_thin = run.plan.condition == Some(Condition::ThinUplink);
+            let patience = READING_LAGS_MAX * run.plan.speeds.lag_max();
+            let began = Instant::now();
+            while is_thin && !is_idle.load(Relaxed) && began.elapsed() < patience {
+                sleep(Duration::from_millis(10)).await;
+            }
+        }
+    }
+
     /// Applies events until a page fails.
     pub(super) async fn follow(
         &mut self,
@@ -162,6 +187,7 @@ impl<P: Clone + Send> Device<P> {
             false => PAGES_UNTIL_READY_MAX,
         };
         let mut pages = 0;
+        self.is_idle.store(false, Relaxed);
         loop {
             let outcome = feed
                 .next_page(usize::MAX, &mut |event| self.apply(&event))
@@ -177,7 +203,9 @@ impl<P: Clone + Send> Device<P> {
 
             if outcome? {
                 pages = 0;
+                self.is_idle.store(true, Relaxed);
                 feed.changed().await;
+                self.is_idle.store(false, Relaxed);
             } else if !self.is_ready.load(Relaxed) && !may_be_outrun(run) {
                 pages += 1;
             }
