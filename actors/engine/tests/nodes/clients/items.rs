@@ -148,6 +148,24 @@ pub(super) async fn outlive(client: &Client) -> Served {
     }
 }
 
+/// Writes two concurrent values of one session. One value expires within seconds, and the other
+/// outlasts the run, so followers must learn of an expiry in an item that still has a value.
+pub(super) async fn write_siblings(client: &Client) -> Served {
+    let run = &client.run;
+    let key = any_key(run, SESSIONS);
+    for ttl_ms in [TTL_MS_MAX, 2000 + run.draw(6000)] {
+        let edit = Edit {
+            key,
+            seen: Item::empty(),
+            change: Change::Set {
+                ttl_ms: Some(ttl_ms),
+            },
+        };
+        send(client, &[edit]).await?;
+    }
+    Ok(())
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Set { ttl_ms: Option<u64> },

@@ -137,7 +137,8 @@ pub(crate) fn spawn(run: &Rc<Run>, machine: usize, engine: &Engine) -> Vec<JoinH
     lists.map(start).collect()
 }
 
-/// Deletes a note while all subscribers are away.
+/// Makes the last changes before the cluster settles, while all subscribers are away. Deletes a note,
+/// and in some runs writes two concurrent sessions.
 pub(crate) async fn delete_last(run: Rc<Run>, machine: usize, engine: Engine) {
     sleep(Duration::from_secs(6)).await;
     let client = Client {
@@ -147,6 +148,16 @@ pub(crate) async fn delete_last(run: Rc<Run>, machine: usize, engine: Engine) {
     };
     if let Err(error) = items::delete(&client, items::LAST_DELETED).await {
         client.run.note(error);
+    }
+
+    // The other runs leave the sessions alone, because a write makes up for a missed signal.
+    let run = &client.run;
+    let may_stay_hidden = run.plan.delays_deletions() && run.plan.followed.contains(&SESSIONS);
+    if may_stay_hidden
+        && run.draw(2) == 0
+        && let Err(error) = items::write_siblings(&client).await
+    {
+        run.note(error);
     }
 }
 
