@@ -336,7 +336,7 @@ fn what_was_imported() {
         "01",
     );
     check(with(|d| d.import_revision = 300), "16", "01 ac02");
-    check(with(|d| d.format.target.0 = 12), "19", "01 0b 0c");
+    check(with(|d| d.format.target.0 = 13), "19", "01 0c 0d");
 }
 
 #[test]
