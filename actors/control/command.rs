@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::{BucketId, NodeId, PartitionKey};
 use troupe_base::limits::{
-    ADMIN_SCOPE_MAX, CONTROL_CONFIRM_S, CONTROL_QUEUE_MAX, CONTROL_TEXT_BYTES_MAX,
-    REPLICATION_FACTOR_MAX,
+    ADMIN_SCOPE_MAX, CONTROL_COMMAND_S_MAX, CONTROL_CONFIRM_S, CONTROL_QUEUE_MAX,
+    CONTROL_TEXT_BYTES_MAX, REPLICATION_FACTOR_MAX,
 };
 use troupe_store::CommitError;
 use troupe_store::committer::PersistError;
@@ -457,14 +457,15 @@ pub enum ControlError {
     Stopped,
 }
 
-/// A node queues its own commands, but the proposals of several nodes undo each other's flushes.
-const CONTENTION_ADVICE: &str = "Send concurrent changes through one node, where they take turns";
+/// The cluster chooses one change at a time, no matter which nodes receive the commands.
+const CONTENTION_ADVICE: &str = "Send fewer changes at once";
 
 fn why_no_majority(needed: &str, missing: &[NodeId]) -> String {
     if missing.is_empty() {
         return format!(
-            "the command did not get its turn within {CONTROL_CONFIRM_S} s, because of other \
-             changes or a slow disk. {CONTENTION_ADVICE}, and try again"
+            "the command did not get its turn, because other changes have delayed it for \
+             {CONTROL_COMMAND_S_MAX} s, or a slow disk for {CONTROL_CONFIRM_S} s. \
+             {CONTENTION_ADVICE}, and try again"
         );
     }
     format!(
@@ -477,8 +478,8 @@ fn why_no_majority(needed: &str, missing: &[NodeId]) -> String {
 fn why_undecided(missing: &[NodeId]) -> String {
     if missing.is_empty() {
         return format!(
-            "other changes or a slow disk have delayed it for {CONTROL_CONFIRM_S} s. \
-             {CONTENTION_ADVICE}"
+            "other changes have delayed it for {CONTROL_COMMAND_S_MAX} s, or a slow disk for \
+             {CONTROL_CONFIRM_S} s. {CONTENTION_ADVICE}"
         );
     }
     format!(

@@ -1,6 +1,7 @@
 //! The bounds of importing and following.
 
 use std::time::Duration;
+use troupe_base::limits::{CONTROL_COMMAND_S_MAX, CONTROL_CONFIRM_S};
 
 /// From the start of one round of a follower to the start of the next.
 pub(crate) const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,8 +34,9 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const STATE_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A follower's wait for a round, or for its node. It is longer than the node's wait for a
-/// majority.
-pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
+/// change to be chosen and confirmed.
+pub(crate) const ROUND_TIMEOUT: Duration =
+    Duration::from_secs(CONTROL_COMMAND_S_MAX + CONTROL_CONFIRM_S + 10);
 
 /// The age that raises an alarm. It allows for a restart of Garage.
 pub const AGE_ALARM: Duration = Duration::from_secs(30);

@@ -52,11 +52,15 @@ pub const REPLICATION_FACTOR_MAX: usize = 7;
 /// Control plane commands queued behind the current one. Beyond it: 503, nothing applied.
 pub const CONTROL_QUEUE_MAX: usize = 256;
 
-/// How long a control plane change waits for a majority of the storage nodes, in seconds. It
-/// follows the patience of callers, and includes the wait behind other changes. Each takes three
-/// round trips and four commits, so on a slow cluster a few that arrive together can exceed it.
-/// Beyond it: 503, with what is known about the outcome.
+/// How long a control plane change waits for a majority of the storage nodes, in seconds: first to
+/// choose the change, and then again to apply it. The first wait restarts whenever another change
+/// is chosen, up to [`CONTROL_COMMAND_S_MAX`]. Beyond it: 503, with what is known about the outcome.
 pub const CONTROL_CONFIRM_S: u64 = 10;
+
+/// How long a control plane change waits to be chosen while other changes are being chosen, in
+/// seconds. A caller that sets a timeout must allow for this time plus [`CONTROL_CONFIRM_S`].
+/// Beyond it: 503, with what is known about the outcome.
+pub const CONTROL_COMMAND_S_MAX: u64 = 30;
 
 /// Milliseconds between two ticks of the control plane. A tick resends small unanswered messages.
 /// Their copies cost no flush, so it may be shorter than a round trip.

@@ -2,6 +2,7 @@ mod actor;
 mod agreement;
 mod changes;
 mod cluster;
+mod contention;
 mod golden;
 mod histories;
 mod laws;

@@ -1,5 +1,6 @@
 //! One core against scripted peers. It is node 3, and its disk is fast unless a test holds it.
 
+mod contention;
 mod cut_off;
 mod decrees;
 mod joining;
