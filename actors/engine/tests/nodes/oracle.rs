@@ -176,13 +176,14 @@ impl ItemOracle {
         let mut least = 0;
         let mut most = 0;
         let items = self.writes.iter().filter(|(key, _)| key.0 == name);
-        for write in items
-            .flat_map(|(_, writes)| writes)
-            .filter(|it| !it.is_deletion)
-        {
-            let has_expired = write.expiry.is_some_and(|it| it.is_due(due));
-            least += u64::from(began.follows(write.kept_from) && write.must_exist(run));
-            most += u64::from(!began.follows(write.dead_from) && !has_expired);
+        for (key, writes) in items {
+            // The index may learn late of an expiry in a large item, as `docs/design/expiry.md` says.
+            let is_prompt = !self.large.contains(key);
+            for write in writes.iter().filter(|it| !it.is_deletion) {
+                let is_hidden = is_prompt && write.expiry.is_some_and(|it| it.is_due(due));
+                least += u64::from(began.follows(write.kept_from) && write.must_exist(run));
+                most += u64::from(!began.follows(write.dead_from) && !is_hidden);
+            }
         }
         least..=most
     }
