@@ -317,8 +317,8 @@ fn state() -> impl Strategy<Value = ControlState> {
                 imported: imports.0,
                 import_revision: imports.1,
                 format: crate::ClusterFormat {
-                    active: FormatVersion(11 + (electorate % 3) as u8),
-                    target: FormatVersion(11 + (imports.1 % 3) as u8),
+                    active: FormatVersion(FormatVersion::FIRST.0 + (electorate % 3) as u8),
+                    target: FormatVersion(FormatVersion::FIRST.0 + (imports.1 % 3) as u8),
                 },
                 electorate,
             }
