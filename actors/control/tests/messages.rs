@@ -85,7 +85,13 @@ fn the_bytes_of_messages_never_change() {
     );
     check(ControlMessage::LayoutWanted { after: 300 }, "08 ac02");
     check(ControlMessage::Barrier { change: 7 }, "0b 07");
-    check(ControlMessage::Turn { ticket: Some(7) }, "0c 01 07");
+    check(
+        ControlMessage::Turn {
+            ticket: 7,
+            has_left: true,
+        },
+        "0c 07 01",
+    );
     check(
         ControlMessage::StoreRaised {
             version: FormatVersion(12),

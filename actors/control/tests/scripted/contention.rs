@@ -7,8 +7,18 @@ use troupe_base::limits::CONTROL_COMMAND_S_MAX;
 use troupe_store::CommitError;
 use troupe_store::committer::PersistError;
 
-fn turn(ticket: Option<u64>) -> ControlMessage {
-    ControlMessage::Turn { ticket }
+fn waits(ticket: u64) -> ControlMessage {
+    ControlMessage::Turn {
+        ticket,
+        has_left: false,
+    }
+}
+
+fn left(ticket: u64) -> ControlMessage {
+    ControlMessage::Turn {
+        ticket,
+        has_left: true,
+    }
 }
 
 /// The row that a voter broadcasts with each vote.
@@ -30,9 +40,9 @@ impl Voter {
     /// A voter whose command waits behind a ticket of node 1.
     fn second_in_line() -> Voter {
         let mut voter = Voter::new();
-        voter.receive(1, turn(Some(5)));
+        voter.receive(1, waits(5));
         voter.command(create_key(KEY, "key"));
-        assert_eq!(voter.announced(), turn(Some(6)));
+        assert_eq!(voter.announced(), waits(6));
         assert_eq!(voter.told("Prepare"), []);
         voter
     }
@@ -60,7 +70,9 @@ impl Voter {
 #[test]
 fn a_proposer_waits_until_the_peer_ahead_leaves_disconnects_or_falls_silent() {
     let mut voter = Voter::second_in_line();
-    assert_eq!(voter.receive(1, turn(None)).tick(1).told("Prepare"), [1, 2]);
+    // An earlier announcement that arrives late does not restore the ticket.
+    voter.receive(1, left(5)).receive(1, waits(5));
+    assert_eq!(voter.tick(1).told("Prepare"), [1, 2]);
 
     let mut voter = Voter::second_in_line();
     voter.step(Event::Link {
@@ -77,7 +89,7 @@ fn a_proposer_waits_until_the_peer_ahead_leaves_disconnects_or_falls_silent() {
 #[test]
 fn a_command_keeps_its_ticket_when_it_loses_a_number() {
     let mut voter = Voter::second_in_line();
-    voter.receive(2, turn(Some(7))).receive(1, turn(Some(8)));
+    voter.receive(2, waits(7)).receive(1, waits(8));
     voter.receive(1, decided(2, &named("aaa")));
     assert_eq!(voter.told("Prepare"), [1, 2]);
 }
@@ -88,11 +100,11 @@ fn the_command_after_a_refused_command_draws_a_new_ticket() {
     let unknown_key = Command::DeleteKey { id: KEY };
     let request = voter.command(unknown_key).request("Prepare");
     voter.command(create_key(KEY, "key"));
-    voter.receive(1, turn(Some(2)));
+    voter.receive(1, waits(2));
 
     let promise = crate::decree::Acceptor::default().answer(request).unwrap();
     voter.receive(1, ControlMessage::Decree(promise));
-    assert_eq!(voter.announced(), turn(Some(3)));
+    assert_eq!(voter.announced(), waits(3));
 }
 
 #[test]
@@ -103,9 +115,9 @@ fn a_proposer_with_a_stalled_disk_leaves_the_line() {
         .granted_by(&[1, 2], "Prepare")
         .granted_by(&[1, 2], "Accept");
     for _ in 0..TURN_STALL_TICKS_MAX {
-        assert_eq!(voter.tick(1).announced(), turn(Some(1)));
+        assert_eq!(voter.tick(1).announced(), waits(1));
     }
-    assert_eq!(voter.tick(1).announced(), turn(None));
+    assert_eq!(voter.tick(1).announced(), left(1));
     assert_eq!(voter.tick(1).told("Turn"), []);
 }
 
@@ -113,7 +125,7 @@ fn a_proposer_with_a_stalled_disk_leaves_the_line() {
 fn decrees_of_other_nodes_extend_a_deadline_up_to_a_limit() {
     let mut voter = Voter::second_in_line();
     let failed_at_s = (1..100).find(|second| {
-        voter.receive(1, turn(Some(5))).agree(1);
+        voter.receive(1, waits(5)).agree(1);
         voter.receive(1, decided(second + 1, &named("aaa")));
         !voter.tick(1000).answers().is_empty()
     });
