@@ -1,6 +1,6 @@
 //! The time for which a disk or a link is distrusted after it has failed.
 
-use crate::limits::PROBATION_S;
+use crate::limits::{PROBATION_S, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,7 @@ impl Probation {
 /// What a node reports about itself in each ping, so that all nodes rank it alike as a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RecentHealth {
-    /// The time of a commit. It exceeds [`SLOW_COMMIT_MS`](crate::limits::SLOW_COMMIT_MS) only if
+    /// The time of a commit. It exceeds [`SLOW_COMMIT_MS`] only if
     /// the disk has stalled, or has failed and not recovered, so one late commit moves no leader.
     pub commit_ms: u64,
     /// Whether its disk has recovered, and is still on probation.
@@ -54,6 +54,12 @@ pub struct RecentHealth {
 }
 
 impl RecentHealth {
+    /// Returns whether this node's commits take more than [`SLOW_COMMIT_FACTOR`] times as long as
+    /// those of `other`, plus [`SLOW_COMMIT_MS`].
+    pub fn is_much_slower_than(self, other: RecentHealth) -> bool {
+        other.commit_ms < self.commit_ms.saturating_sub(SLOW_COMMIT_MS) / SLOW_COMMIT_FACTOR
+    }
+
     /// Sets `was_cut_off` from the probations of the node's links to all its peers.
     #[must_use]
     pub fn with_links(self, links: impl Iterator<Item = Probation>, now: Instant) -> RecentHealth {

@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::limits::{HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S, SLOW_COMMIT_MS};
+use troupe_base::limits::{HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S};
 use troupe_base::lock;
 use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_shard::{Shards, UnknownCause, WriteError};
@@ -201,21 +201,27 @@ fn hedge_delay(candidates: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Du
 
 /// The replicas of `nodes` that can be asked at all, the nearest first. A replica whose link is
 /// down is left out. One that was never timed comes after the others, then those whose links
-/// are on probation, those with a slow disk, those that fail every write because their store's
-/// files are missing, and those that have stopped answering pings.
+/// are on probation, those whose disk is much slower than another peer's, those that fail every
+/// write because their store's files are missing, and those that have stopped answering pings.
 fn nearest_first(
     own: NodeId,
     nodes: &[NodeId],
     links: &BTreeMap<NodeId, LinkState>,
     now: Instant,
 ) -> Vec<NodeId> {
+    // The comparison is relative, because all disks of a cluster may be slow.
+    let is_slow = |link: &LinkState| {
+        let health = link.condition.health;
+        let mut others = nodes.iter().filter_map(|node| links.get(node));
+        others.any(|other| other.is_up && health.is_much_slower_than(other.condition.health))
+    };
     let distance = |node: &NodeId| match links.get(node) {
         _ if *node == own => Some(Default::default()),
         Some(link) if link.is_up => {
             let troubles = [
                 link.is_suspected,
                 link.condition.disk == DiskState::StoreMissing,
-                link.condition.health.commit_ms > SLOW_COMMIT_MS,
+                is_slow(link),
                 !link.is_steady(now),
             ];
             // At least 1, so that this node comes first.
@@ -315,6 +321,29 @@ mod tests {
             nearest_first(node(8), &all[..3], &links, monotonic_now()),
             [node(2), node(1)]
         );
+    }
+
+    #[test]
+    fn a_replica_with_a_slow_disk_is_asked_last_however_slow_the_usual_disks_are() {
+        let [near, far, own] = [1, 2, 3].map(|number| NodeId([number; 32]));
+        let link = |round_trip_us, commit_ms| {
+            let mut link = LinkState {
+                is_up: true,
+                round_trip_us: Some(round_trip_us),
+                ..LinkState::default()
+            };
+            link.condition.health.commit_ms = commit_ms;
+            link
+        };
+
+        for usual_ms in 0..=300 {
+            let order = |near_ms| {
+                let links = [(near, link(100, near_ms)), (far, link(900, usual_ms))].into();
+                nearest_first(own, &[near, far], &links, monotonic_now())
+            };
+            assert_eq!(order(usual_ms + 20), [near, far], "{usual_ms} ms");
+            assert_eq!(order(3 * usual_ms + 300), [far, near], "{usual_ms} ms");
+        }
     }
 
     #[test]
