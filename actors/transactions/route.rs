@@ -7,17 +7,17 @@ use crate::batch_gate::BatchGate;
 use crate::early::{ForwardedCalls, Forwarder, is_distant};
 use crate::shell::changes::LeaderChanges;
 use crate::shell::settlement::finish_idle_proposals;
-use crate::shell::{LeaderQueues, enqueue};
+use crate::shell::{LeaderQueues, enqueue, wait_while};
 use crate::succession::LeaderRole;
 use crate::take::TakeQueues;
 use crate::take_waiter::{TakeWaiter, WaiterLines};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
-use troupe_base::ids::{BucketId, NodeId, Partition};
+use tokio::time::{Instant, sleep, timeout};
+use troupe_base::ids::{BucketId, NodeId, Partition, ShardIndex};
 use troupe_base::limits::{
-    COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, LEADER_RESTARTS_MAX, STALL_WAIT_S, STALLED_AFTER_MS,
-    TRANSACTION_ADMISSION_MS, WRITE_TIMEOUT_S,
+    COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, LEADER_RESTARTS_MAX, PING_INTERVAL_MS, STALL_WAIT_S,
+    STALLED_AFTER_MS, TRANSACTION_ADMISSION_MS, WRITE_TIMEOUT_S,
 };
 use troupe_base::request_context::{RequestOrigin, current_account};
 use troupe_control::layout::{Layout, LayoutLag};
@@ -252,7 +252,7 @@ impl Transactions {
         let shard = transaction.partition.shard();
         let finder = self.leaders.finder();
         let readers = &layout.read_set(shard).nodes;
-        let mut succession = finder.succession(router, layout, shard);
+        let mut succession = finder.succession_with_relays(router, layout, shard).await;
         let (mut coordination, mut effect) = Coordination::start(succession.ranking(), readers);
         let mut restarts = 0;
 
@@ -283,6 +283,7 @@ impl Transactions {
                 }
                 Ok(Err(WriteError::Yielded)) if restarts < LEADER_RESTARTS_MAX => {
                     restarts += 1;
+                    self.await_successor(shard, leader).await;
                     succession = finder.succession(router, layout, shard);
                     (coordination, effect) = Coordination::start(succession.ranking(), readers);
                     continue;
@@ -293,6 +294,17 @@ impl Transactions {
             };
             effect = coordination.step(attempt);
         }
+    }
+
+    /// Waits until this node no longer ranks `yielded` first, or until the next pings must have
+    /// arrived. That replica knows of a better leader, and would compete with the better leader if
+    /// it were sent the transaction again.
+    async fn await_successor(&self, shard: ShardIndex, yielded: NodeId) {
+        let router = &self.router;
+        let finder = self.leaders.finder();
+        let first = || finder.succession(router, &router.layout(), shard).first();
+        let end = Instant::now() + Duration::from_millis(PING_INTERVAL_MS);
+        wait_while(end, || first() == Some(yielded)).await;
     }
 
     /// Asks one leader: this node, another one, or another one through a relay.

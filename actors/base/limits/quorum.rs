@@ -154,6 +154,10 @@ pub const PROPOSAL_BYTES_PER_MS: usize = 1000;
 /// phases that it has measured.
 pub const TAKEOVER_PHASES: u64 = 8;
 
+/// Milliseconds that a phase is expected to take beyond a round trip and a commit, for the time
+/// that its messages wait for a thread.
+pub const PHASE_OVERHEAD_MS: u64 = 40;
+
 /// The longest time that a takeover is granted, in milliseconds, so that a write outlasts several
 /// pauses.
 pub const TAKEOVER_MS_MAX: u64 = 4000;
@@ -215,7 +219,7 @@ pub const STALL_CHECK_MS: u64 = 100;
 pub const STALL_WAIT_S: u64 = 15;
 
 /// How long a leader waits for another one to settle its proposal, in seconds, beyond the time of
-/// two takeovers. It then tries again itself.
+/// one or two takeovers. It then tries again itself.
 pub const SETTLE_TIMEOUT_S: u64 = 3;
 
 /// How long transactions wait at a node that has just started and does not vote yet, in
@@ -227,7 +231,8 @@ pub const VOTE_WAIT_MS: u64 = 2000;
 pub const LEADER_RESTARTS_MAX: usize = 2;
 
 /// Milliseconds between two searches for a third node that reaches a leader to which this node has
-/// no link. Only a transaction starts one, and none waits for it.
+/// no link. Only a transaction starts a search. Transactions wait only for the first search, and
+/// for at most this long plus two round trips.
 pub const RELAY_PROBE_MS: u64 = 500;
 
 /// How long such a node is used after it last reached the leader, in milliseconds: many probes, and

@@ -1,9 +1,10 @@
 //! Carries out the effects of one decision. Each leads to one event.
 
-use super::settlement::settle_at;
+use super::settlement::{settle_at, settle_deadline};
 use super::{LeaderQueues, wait_while};
 use crate::core::{Event, PhaseId};
 use crate::early::EarlyOutcomes;
+use crate::succession::granted_takeover_ms;
 use futures_util::future::BoxFuture;
 use std::pin::pin;
 use std::sync::Arc;
@@ -102,7 +103,9 @@ impl<'r> EffectRunner<'r> {
         } = self;
         router.counts().hand_overs += 1;
 
-        let mut others = queues.finder().succession(router, layout, shard).ranking();
+        let succession = queues.finder().succession(router, layout, shard);
+        let deadline = settle_deadline(&succession, takeover_ms);
+        let mut others = succession.ranking();
         others.retain(|node| *node != router.node());
         Box::pin(async move {
             let request = Message::Settle {
@@ -110,7 +113,7 @@ impl<'r> EffectRunner<'r> {
                 shard,
                 register,
             };
-            let settlement = settle_at(router, queues, others, &request, takeover_ms).await;
+            let settlement = settle_at(router, queues, others, &request, deadline).await;
             Event::Settled(settlement.verdict())
         })
     }
@@ -125,7 +128,10 @@ impl<'r> EffectRunner<'r> {
         router.counts().leader_pauses += 1;
 
         let finder = queues.finder();
-        let was_first = finder.is_first(router, shard);
+        let succession = finder.succession(router, &router.layout(), shard);
+        let was_first = succession.is_own_first();
+        let expected_ms = succession.expected_takeover_ms();
+        let takeover_ms = granted_takeover_ms(pause_ms, takeover_ms, expected_ms);
         let random = router.shards().random();
         let wait_ms = queues
             .of(shard)

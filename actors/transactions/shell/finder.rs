@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
@@ -28,12 +29,16 @@ pub struct LeaderFinder {
     trials: Mutex<BTreeMap<NodeId, Arc<AtomicBool>>>,
     /// By leader.
     relays: Arc<Mutex<BTreeMap<NodeId, RelaySearch>>>,
+    /// Notified after each answer to a probe for a relay.
+    probe_answered: Arc<Notify>,
 }
 
 /// The search for a third node that reaches a leader.
 #[derive(Default)]
 struct RelaySearch {
-    next_probe: Option<Instant>,
+    last_probe: Option<Instant>,
+    /// Until when transactions wait for the first answer of a new search. `None` after an answer.
+    awaited_until: Option<Instant>,
     found: Option<Relay>,
 }
 
@@ -103,6 +108,31 @@ impl LeaderFinder {
         succession
     }
 
+    /// Like [`LeaderFinder::succession`], but first waits for the result of a new search for a
+    /// relay. Otherwise the first transaction after a link is cut would go to a substitute, which
+    /// would interrupt a leader that is still at work.
+    pub(crate) async fn succession_with_relays(
+        &self,
+        router: &Router,
+        layout: &Layout,
+        shard: ShardIndex,
+    ) -> Succession {
+        let succession = self.succession(router, layout, shard);
+        let mut has_waited = false;
+        for leader in succession.in_need_of_relay() {
+            if !leader.answers() {
+                self.await_first_probe(leader.node).await;
+                has_waited = true;
+            }
+        }
+
+        if has_waited {
+            self.observe(router, layout, shard)
+        } else {
+            succession
+        }
+    }
+
     pub(crate) fn is_first(&self, router: &Router, shard: ShardIndex) -> bool {
         self.succession(router, &router.layout(), shard)
             .is_own_first()
@@ -170,6 +200,7 @@ impl LeaderFinder {
                 link: LinkTrust::Steady,
                 relay: None,
                 health,
+                round_trip_ms: 0,
             };
         }
 
@@ -189,11 +220,13 @@ impl LeaderFinder {
             (_, Some(state)) => state.condition.health,
             (_, None) => RecentHealth::default(),
         };
+        let round_trip_us = links.get(&node).and_then(|state| state.round_trip_us);
         Contender {
             node,
             link,
             relay: relay.map(|relay| relay.node),
             health,
+            round_trip_ms: round_trip_us.unwrap_or(0) / 1000,
         }
     }
 
@@ -219,15 +252,47 @@ impl LeaderFinder {
         let now = monotonic_now();
         let mut relays = lock(&self.relays);
         let search = relays.entry(leader.node).or_default();
-        if search.next_probe.is_some_and(|next| now < next) {
+        let was_probed_within = |time_ms| {
+            let time = Duration::from_millis(time_ms);
+            search.last_probe.is_some_and(|last| now < last + time)
+        };
+        if was_probed_within(RELAY_PROBE_MS) {
             return;
         }
-        search.next_probe = Some(now + Duration::from_millis(RELAY_PROBE_MS));
+
+        let candidates = replicas.iter().filter(|replica| {
+            replica.node != router.node() && leader.link.is_worse_than(replica.link)
+        });
+        let Some(round_trip_ms) = candidates.clone().map(|one| one.round_trip_ms).max() else {
+            return;
+        };
+        if !was_probed_within(RELAY_KEPT_MS) {
+            // A probe makes a round trip to the relay, and another from the relay to the leader.
+            let patience = Duration::from_millis(RELAY_PROBE_MS + 2 * round_trip_ms);
+            search.awaited_until = Some(now + patience);
+        }
+        search.last_probe = Some(now);
         drop(relays);
 
-        for replica in replicas {
-            if replica.node != router.node() && leader.link.is_worse_than(replica.link) {
-                self.probe_relay(router, leader.node, replica.node);
+        for replica in candidates {
+            self.probe_relay(router, leader.node, replica.node);
+        }
+    }
+
+    /// Waits until a new search for a relay to `leader` has its first answer or is overdue.
+    async fn await_first_probe(&self, leader: NodeId) {
+        loop {
+            // Subscribing before the check ensures that no answer is missed.
+            let answered = self.probe_answered.notified();
+            let until = lock(&self.relays)
+                .get(&leader)
+                .and_then(|search| search.awaited_until);
+            let left = until.map(|until| until.saturating_duration_since(monotonic_now()));
+            let Some(left) = left.filter(|left| !left.is_zero()) else {
+                return;
+            };
+            if timeout(left, answered).await.is_err() {
+                return;
             }
         }
     }
@@ -241,6 +306,7 @@ impl LeaderFinder {
             },
         );
         let relays = Arc::clone(&self.relays);
+        let probe_answered = Arc::clone(&self.probe_answered);
         router.spawn(async move {
             let health = answer
                 .await
@@ -249,7 +315,9 @@ impl LeaderFinder {
             let valid_until = monotonic_now() + Duration::from_millis(RELAY_KEPT_MS);
 
             let mut relays = lock(&relays);
-            let found = &mut relays.entry(leader).or_default().found;
+            let search = relays.entry(leader).or_default();
+            search.awaited_until = None;
+            let found = &mut search.found;
             match health {
                 Some(leader_health) => {
                     *found = Some(Relay {
@@ -260,6 +328,7 @@ impl LeaderFinder {
                 }
                 None => *found = found.filter(|relay| relay.node != node),
             }
+            probe_answered.notify_waiters();
         });
     }
 }

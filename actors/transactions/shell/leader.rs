@@ -1,11 +1,11 @@
 //! The task that decides the queue of one shard. It forms groups, and runs a [`Decision`] for each.
 
 use super::effects::EffectRunner;
-use super::{LeaderQueues, Pace, Waiting, wait_while};
+use super::{LeaderQueues, Pace, QueuedSettlement, Waiting, wait_while};
 use crate::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm};
 use crate::early::EarlyOutcomes;
 use crate::group::{QueuedTransaction, list_candidates};
-use crate::succession::LeaderRole;
+use crate::succession::{LeaderRole, QueueTerms};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::collections::VecDeque;
@@ -13,7 +13,6 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::ids::ShardIndex;
 use troupe_base::knob::Knob;
@@ -27,7 +26,7 @@ use troupe_control::layout::Layout;
 use troupe_quorum::message::transaction::{RequestOutcome, Settlement};
 use troupe_quorum::router::Router;
 use troupe_quorum::write::core::write_plan;
-use troupe_shard::{Proposal, Register, RegisterReply, RegisterRequest, WriteError};
+use troupe_shard::{Proposal, RegisterReply, RegisterRequest, WriteError};
 
 const ROLE_CHECK: Duration = Duration::from_millis(STALL_CHECK_MS);
 
@@ -44,6 +43,8 @@ pub(super) struct Leader {
 struct Running<'g> {
     decision: Decision,
     group: &'g [Waiting],
+    /// The terms on which the settlement was queued, if the decision is a settlement.
+    settlement_terms: Option<QueueTerms>,
     /// How long a peer may take before the other replicas are asked too.
     hedge_delay: Duration,
     /// When the last effect ended.
@@ -56,7 +57,7 @@ struct Running<'g> {
 /// What one decision is about.
 enum LeaderWork {
     Group(Vec<Waiting>),
-    Settlement(Box<Register>, oneshot::Sender<Settlement>),
+    Settlement(Box<QueuedSettlement>),
 }
 
 impl Leader {
@@ -88,9 +89,9 @@ impl Leader {
                         group = context.scope(self.answer(group)).await;
                     }
                 }
-                LeaderWork::Settlement(register, answer) => {
-                    if let Ok((_, settlement)) = self.decide(&[], Some(*register)).await {
-                        let _ = answer.send(settlement);
+                LeaderWork::Settlement(queued) => {
+                    if let Ok((_, settlement)) = self.decide(&[], Some(&queued)).await {
+                        let _ = queued.answer.send(settlement);
                     }
                 }
             }
@@ -153,9 +154,11 @@ impl Leader {
         let mut queue = self.queues.of(self.shard);
         queue.shed(leader_role);
 
-        queue.settlements.retain(|(_, answer)| !answer.is_closed());
-        if let Some((register, answer)) = queue.settlements.pop_front() {
-            return Some(LeaderWork::Settlement(Box::new(register), answer));
+        queue
+            .settlements
+            .retain(|queued| !queued.answer.is_closed());
+        if let Some(queued) = queue.settlements.pop_front() {
+            return Some(LeaderWork::Settlement(Box::new(queued)));
         }
 
         queue.waiting.extract(|client| client.answer.is_closed());
@@ -176,7 +179,7 @@ impl Leader {
     async fn decide(
         &mut self,
         group: &[Waiting],
-        settled: Option<Register>,
+        settled: Option<&QueuedSettlement>,
     ) -> Result<(Vec<RequestOutcome>, Settlement), WriteError> {
         let now_ms = self.queues.now_ms();
         let mut term = self.term.unwrap_or_default();
@@ -191,13 +194,14 @@ impl Leader {
         let hedge_delay = 3 * self.router.hedge_delay(&plan.peers);
         let peer_losses = self.router.shards().peer_losses(self.shard);
         let (decision, effects) = match settled {
-            Some(register) => Decision::settle(term, plan, register),
+            Some(queued) => Decision::settle(term, plan, queued.register.clone()),
             None => Decision::start(term, plan, self.requests(group, term).await),
         };
 
         let mut running = Running {
             decision,
             group,
+            settlement_terms: settled.map(|queued| queued.terms),
             hedge_delay,
             waits_since_ms: now_ms,
             peer_losses,
@@ -313,7 +317,8 @@ impl Leader {
         let mut queue = self.queues.of(self.shard);
         queue.shed(leader_role);
 
-        let terms: Vec<_> = running.group.iter().map(|one| one.client.terms).collect();
+        let of_requests = running.group.iter().map(|one| one.client.terms);
+        let terms: Vec<_> = of_requests.chain(running.settlement_terms).collect();
         let event = queue.tenure.interruption(leader_role, &terms)?;
         if matches!(event, Event::Stalled) {
             // If no other leader has settled the proposal after the first time, it waits for the

@@ -91,7 +91,7 @@ impl Pace {
 struct LeaderQueue {
     waiting: Backlog<Client>,
     /// Proposals that other nodes want settled. They go first.
-    settlements: VecDeque<(Register, oneshot::Sender<Settlement>)>,
+    settlements: VecDeque<QueuedSettlement>,
     /// `None` while a task decides the queue.
     term: Option<LeaderTerm>,
     /// The candidates that follow the leader's proposals.
@@ -110,11 +110,10 @@ impl LeaderQueue {
         if leader_role == LeaderRole::First {
             return;
         }
-        if leader_role.steps_down() {
-            self.settlements.clear();
-        }
 
         let tenure = self.tenure;
+        self.settlements
+            .retain(|queued| tenure.refusal(leader_role, queued.terms).is_none());
         self.refuse(|client| tenure.refusal(leader_role, client.terms));
     }
 
@@ -125,6 +124,13 @@ impl LeaderQueue {
             }
         }
     }
+}
+
+/// A request to settle the open proposal of `register`. Dropping it reports [`Settlement::Failed`].
+struct QueuedSettlement {
+    register: Register,
+    terms: QueueTerms,
+    answer: oneshot::Sender<Settlement>,
 }
 
 /// The candidates of some takes, from the beginning of their read. A group gets those of the moment
@@ -358,7 +364,7 @@ fn submit(
 }
 
 /// Waits until `end` at most.
-async fn wait_while(end: Instant, holds: impl Fn() -> bool) {
+pub(super) async fn wait_while(end: Instant, holds: impl Fn() -> bool) {
     while Instant::now() < end && holds() {
         sleep_until(end.min(Instant::now() + Duration::from_millis(STALL_CHECK_MS))).await;
     }

@@ -1,6 +1,7 @@
 //! Settles the proposals that their leaders have left open: afterwards each is finished or void.
 
-use super::{LeaderQueues, submit};
+use super::{LeaderQueues, QueuedSettlement, submit};
+use crate::succession::Succession;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,10 +30,7 @@ pub async fn settle(
     // A layout that is held keeps its version from retiring, so it is not held over the wait.
     let layout = router.layout();
     let version = layout.version().number;
-    let better = queues
-        .finder()
-        .succession(router, &layout, shard)
-        .better_settlers(from);
+    let succession = queues.finder().succession(router, &layout, shard);
     drop(layout);
 
     let request = Message::Settle {
@@ -40,19 +38,33 @@ pub async fn settle(
         shard,
         register: Box::new(register.clone()),
     };
-    let takeover_ms = queues.of(shard).pace.takeover_ms();
-    let settlement = settle_at(router, queues, better, &request, takeover_ms).await;
+    let better = succession.better_settlers(from);
+    let deadline = settle_deadline(&succession, queues.of(shard).pace.takeover_ms());
+    let settlement = settle_at(router, queues, better, &request, deadline).await;
     if settlement != Settlement::Failed {
         return settlement;
     }
 
     let (answer, answered) = oneshot::channel();
+    let is_first = queues.finder().is_first(router, shard);
     submit(router, queues, shard, |queue| {
         if queue.settlements.len() < CONDITIONAL_QUEUE_MAX {
-            queue.settlements.push_back((register, answer));
+            let terms = queue.tenure.admit(is_first, false);
+            queue.settlements.push_back(QueuedSettlement {
+                register,
+                terms,
+                answer,
+            });
         }
     });
     answered.await.unwrap_or(Settlement::Failed)
+}
+
+/// Returns how long another leader may take to settle a proposal. `measured_ms` is the time of a
+/// takeover by this node's own waits, which is 0 if it has not led the shard recently.
+pub(super) fn settle_deadline(succession: &Succession, measured_ms: u64) -> Duration {
+    let work_ms = succession.expected_takeover_ms().max(2 * measured_ms);
+    Duration::from_secs(SETTLE_TIMEOUT_S) + Duration::from_millis(work_ms)
 }
 
 /// Sends a [`Message::Settle`] to other nodes in turn, until one has settled the proposal.
@@ -61,9 +73,8 @@ pub(super) async fn settle_at(
     queues: &LeaderQueues,
     nodes: Vec<NodeId>,
     request: &Message<'_>,
-    takeover_ms: u64,
+    deadline: Duration,
 ) -> Settlement {
-    let deadline = Duration::from_secs(SETTLE_TIMEOUT_S) + Duration::from_millis(2 * takeover_ms);
     for node in nodes {
         // A leader behind a cut link is left to the next node, which passes the request on.
         if queues.finder().contender(router, node).is_behind_relay() {
@@ -90,8 +101,10 @@ pub(crate) async fn finish_idle_proposals(
     queues: LeaderQueues,
     accepted: Arc<Notify>,
 ) {
-    // Each open proposal, and for how many ticks it has been left alone.
-    let mut open = BTreeMap::<ShardIndex, (ProposalId, u32)>::new();
+    // Each open proposal with the replica that ranks first, and for how many ticks both have stayed
+    // the same. The count restarts with a new leader, because a node that ranks itself first only
+    // for a moment would otherwise interrupt the leader that is at work.
+    let mut open = BTreeMap::<ShardIndex, ((ProposalId, Option<NodeId>), u32)>::new();
     loop {
         sleep(Duration::from_millis(PROPOSAL_IDLE_MS)).await;
         let Some(router) = router.upgrade() else {
@@ -104,11 +117,13 @@ pub(crate) async fn finish_idle_proposals(
             if register.open.is_none() {
                 continue;
             }
-            let id = register.accepted;
-            let unchanged = before.get(&shard).filter(|(earlier, _)| *earlier == id);
+            let succession = queues.finder().succession(&router, &router.layout(), shard);
+            let leader = succession.first();
+            let seen = (register.accepted, leader);
+            let unchanged = before.get(&shard).filter(|(earlier, _)| *earlier == seen);
             let ticks = unchanged.map_or(0, |(_, ticks)| ticks + 1);
-            let was_due = settle_if_due(&router, &queues, shard, register, ticks);
-            open.insert(shard, (id, if was_due { 0 } else { ticks }));
+            let was_due = settle_if_due(&router, &queues, shard, register, leader, ticks);
+            open.insert(shard, (seen, if was_due { 0 } else { ticks }));
         }
 
         drop(router);
@@ -125,11 +140,11 @@ fn settle_if_due(
     queues: &LeaderQueues,
     shard: ShardIndex,
     register: Register,
+    leader: Option<NodeId>,
     ticks: u32,
 ) -> bool {
     // The leader gets the first chance. The other replicas only remind it.
     let finder = queues.finder();
-    let leader = finder.succession(router, &router.layout(), shard).first();
     let is_leader = leader == Some(router.node());
     let patience = if is_leader {
         0

@@ -12,7 +12,9 @@
 use crate::core::Event;
 use std::fmt;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::{CONDITIONAL_PAUSES_MS, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS};
+use troupe_base::limits::{
+    CONDITIONAL_PAUSES_MS, PHASE_OVERHEAD_MS, STALLED_AFTER_MS, TAKEOVER_PHASES,
+};
 use troupe_base::probation::RecentHealth;
 use troupe_shard::WriteError;
 
@@ -76,6 +78,8 @@ pub(crate) struct Contender {
     pub(crate) relay: Option<NodeId>,
     /// From its last ping, to this node or to the relay.
     pub(crate) health: RecentHealth,
+    /// The measured round trip to the replica, or 0 for this node and for an unmeasured link.
+    pub(crate) round_trip_ms: u64,
 }
 
 impl Contender {
@@ -83,7 +87,7 @@ impl Contender {
         self.relay.is_some() && !self.link.works()
     }
 
-    fn answers(&self) -> bool {
+    pub(crate) fn answers(&self) -> bool {
         self.relay.is_some() || self.link.works()
     }
 }
@@ -213,6 +217,22 @@ impl Succession {
         }
     }
 
+    /// Returns how long a leader needs for its first group at the present speed of the links and
+    /// disks. Broken links and a minority of slow disks do not count, because a leader avoids them.
+    pub(crate) fn expected_takeover_ms(&self) -> u64 {
+        let working = self.contenders.iter().filter(|one| one.link.works());
+        let round_trip_ms = working.map(|one| one.round_trip_ms).max().unwrap_or(0);
+
+        let all = self.contenders.iter().map(|one| one.health.commit_ms);
+        let mut commits_ms: Vec<u64> = all.collect();
+        commits_ms.sort_unstable();
+        let commit_ms = commits_ms.get(commits_ms.len() / 2).copied().unwrap_or(0);
+
+        // Peers report their commit times, so the sum must not overflow.
+        let phase_ms = commit_ms.saturating_add(round_trip_ms + PHASE_OVERHEAD_MS);
+        TAKEOVER_PHASES * phase_ms.min(STALLED_AFTER_MS)
+    }
+
     fn reachable(&self) -> impl Iterator<Item = (NodeId, Fitness)> {
         let all = self
             .contenders
@@ -227,9 +247,8 @@ impl Succession {
     }
 
     fn is_slow(&self, contender: &Contender) -> bool {
-        let excess_ms = contender.health.commit_ms.saturating_sub(SLOW_COMMIT_MS);
-        let quick_ms = excess_ms / SLOW_COMMIT_FACTOR;
-        self.majority_has(|other| other.answers() && other.health.commit_ms < quick_ms)
+        let health = contender.health;
+        self.majority_has(|other| other.answers() && health.is_much_slower_than(other.health))
     }
 
     fn majority_has(&self, property: impl Fn(&Contender) -> bool) -> bool {
@@ -251,12 +270,6 @@ pub(crate) enum LeaderRole {
     Unfit,
     /// The node is stopping, and steps down likewise.
     Stopping,
-}
-
-impl LeaderRole {
-    pub(crate) fn steps_down(self) -> bool {
-        matches!(self, LeaderRole::Unfit | LeaderRole::Stopping)
-    }
 }
 
 /// Decides which of its queued requests a replica gives up.
@@ -314,6 +327,7 @@ impl Tenure {
     }
 
     /// The event that interrupts the decision of `group`, if all its requests may go elsewhere.
+    /// A settlement counts as a group of one request.
     pub(crate) fn interruption(
         self,
         leader_role: LeaderRole,
@@ -324,7 +338,7 @@ impl Tenure {
             .all(|request| self.refusal(leader_role, *request).is_some());
         match leader_role {
             LeaderRole::Unfit if may_all_go => Some(Event::Stalled),
-            // A settlement has no requests, and the better leaders were asked for it already.
+            // An empty group only reports a finished proposal, which no other leader would do.
             LeaderRole::Substitute if may_all_go && !group.is_empty() => Some(Event::Superseded),
             LeaderRole::First
             | LeaderRole::Substitute
@@ -353,6 +367,20 @@ impl Tenure {
         self.generation += 1;
         rival_ms + random % pause_ms.max(rival_ms / 2)
     }
+}
+
+/// Returns the time that an outbid leader grants its rival for a takeover, in the pause
+/// [`Effect::Pause`](crate::core::Effect::Pause) of `pause_ms`.
+///
+/// `measured_ms` comes from the leader's own recent waits, which a dead link or a slow disk may
+/// have inflated, so it is limited to `expected_ms` ([`Succession::expected_takeover_ms`]). The
+/// limit doubles with each pause after the second, because large proposals do take longer.
+pub(crate) fn granted_takeover_ms(pause_ms: u64, measured_ms: u64, expected_ms: u64) -> u64 {
+    let later_pauses = CONDITIONAL_PAUSES_MS.iter().skip(2);
+    let doublings = later_pauses
+        .filter(|later_ms| **later_ms <= pause_ms)
+        .count();
+    measured_ms.min(expected_ms << doublings)
 }
 
 /// Why a shard's transactions have left their previous leader.

@@ -35,6 +35,7 @@ fn seen_by(own: u8, links: [LinkTrust; 3], health: [RecentHealth; 3]) -> Success
         },
         relay: None,
         health: health[usize::from(at)],
+        round_trip_ms: 0,
     };
     Succession {
         own: node(own),
@@ -145,6 +146,29 @@ fn a_substitute_yields_a_request_unless_the_better_leader_has_just_refused_it() 
         let interruption = outbid.interruption(LeaderRole::Substitute, &group);
         assert!(matches!(interruption, Some(Event::Superseded)));
     }
+}
+
+#[test]
+fn a_dead_link_or_one_slow_disk_does_not_lengthen_the_expected_takeover() {
+    for commit_ms in [0, 50, 300] {
+        let usual = RecentHealth { commit_ms, ..WELL };
+        for (link, health) in [(Steady, usual), (Silent, usual), (Steady, SLOW)] {
+            let mut seen = seen_by(0, [Steady, link, Steady], [usual, health, usual]);
+            seen.contenders[1].round_trip_ms = if link.works() { 10 } else { 4000 };
+            seen.contenders[2].round_trip_ms = 70;
+            let phase_ms = 70 + commit_ms + PHASE_OVERHEAD_MS;
+            assert_eq!(seen.expected_takeover_ms(), TAKEOVER_PHASES * phase_ms);
+        }
+    }
+}
+
+#[test]
+fn long_waits_lengthen_a_pause_only_once_the_expected_time_has_proved_too_short() {
+    let granted = |measured_ms| {
+        CONDITIONAL_PAUSES_MS.map(|pause_ms| granted_takeover_ms(pause_ms, measured_ms, 600))
+    };
+    assert_eq!(granted(4000), [600, 600, 1200, 2400, 4000]);
+    assert_eq!(granted(16), [16; 5]);
 }
 
 #[test]

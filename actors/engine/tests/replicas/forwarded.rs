@@ -218,7 +218,7 @@ fn a_relay_that_is_a_replica_saves_a_round_trip_too() {
             .network
             .sever(cluster.nodes[leader].id, cluster.nodes[cut].id);
 
-        // The node finds its relay, and the leader takes the shard back from its substitute.
+        // The first transaction waits until the node has found its relay.
         for key in ["a", "b", "c"] {
             round_trips(&cluster, cut, key).await;
         }

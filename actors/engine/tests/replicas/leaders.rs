@@ -332,7 +332,7 @@ fn ballots_offers_relays_and_hand_overs_are_counted() {
         assert_eq!((counts(first).ballots, counts(first).offers), (1, 2));
         assert_eq!(counts(second).leader_changes, 0);
 
-        // The first transaction after the cut starts the search for a relay.
+        // The first transaction after the cut waits for a relay, so no substitute leads.
         cluster
             .network
             .sever(cluster.nodes[3].id, cluster.nodes[first].id);
@@ -340,7 +340,8 @@ fn ballots_offers_relays_and_hand_overs_are_counted() {
             add(&cluster, 3).await.expect("all are up");
             sleep(Duration::from_millis(10)).await;
         }
-        assert_eq!(counts(3).relayed_transactions, 1);
+        assert_eq!(counts(3).relayed_transactions, 2);
+        assert_eq!(counts(second).ballots, 0);
 
         cluster.nodes[first].disk.stall(GAP_MAX);
         add(&cluster, second).await.expect("a majority is sound");
