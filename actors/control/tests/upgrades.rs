@@ -47,7 +47,7 @@ fn check(cluster: &Cluster) -> Result<(), String> {
 fn run(seed: u64) -> Result<bool, String> {
     let mut cluster = upgraded(seed);
     let mut random = StdRng::seed_from_u64(!seed);
-    for step in 0..5_000 {
+    for step in 0..12_000 {
         let node = NODES[random.random_range(0..NODES.len())];
         match random.random_range(0..1_000) {
             0..2 => cluster.install(node, OLD),

@@ -70,8 +70,9 @@ impl Voter {
 #[test]
 fn a_proposer_waits_until_the_peer_ahead_leaves_disconnects_or_falls_silent() {
     let mut voter = Voter::second_in_line();
+    assert_eq!(voter.receive(1, left(5)).told("Prepare"), [1, 2]);
     // An earlier announcement that arrives late does not restore the ticket.
-    voter.receive(1, left(5)).receive(1, waits(5));
+    voter.receive(1, waits(5));
     assert_eq!(voter.tick(1).told("Prepare"), [1, 2]);
 
     let mut voter = Voter::second_in_line();
