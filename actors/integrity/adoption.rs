@@ -44,7 +44,13 @@ pub(crate) async fn after_recovery(router: &Router, recovered: &ShardSet) -> boo
     }
     drop(layout);
 
-    adopt(router, sources, recovered, HistoryPurpose::Adoption).await
+    if !adopt(router, sources, recovered, HistoryPurpose::Adoption).await {
+        return false;
+    }
+
+    // An older disk may lack the empty change that followed a hand-over of shards.
+    router.history().move_past_hand_over().await;
+    true
 }
 
 /// For a node whose shards `synced` have caught up to a layout version. It may report them once

@@ -239,9 +239,10 @@ impl History {
         lock(&self.rollback_alarm).is_some_and(|raised| lease_now() < raised + ROLLBACK_ALARM)
     }
 
+    /// Commits an empty change, because this node may have given up shards since its last change.
     /// Later stamps still name this node, for its other shards. If they named the change that was
     /// adopted, that would vouch for writes which this node has never had.
-    async fn move_past_hand_over(&self) {
+    pub async fn move_past_hand_over(&self) {
         // The shards must be able to leave a disk that has failed.
         let committer = self.shards.committer();
         if !committer.is_stalled() {
