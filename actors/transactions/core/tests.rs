@@ -741,6 +741,19 @@ fn a_leader_gives_way_once_to_one_that_has_returned_unless_it_is_about_to_finish
 }
 
 #[test]
+fn a_leader_whose_hand_over_has_failed_yields_again_once_it_is_outbid() {
+    let mut leader = Leader::proposing();
+    assert_eq!(leader.reply(2, OUTBID), "pause 8");
+    assert_eq!(leader.step(Event::Superseded), "hand over");
+    assert_eq!(leader.step(Event::Settled(None)), "pause 32");
+    assert_eq!(leader.step(Event::Resumed(vec![node(2)])), "prepare 1");
+    assert_eq!(leader.step(Event::Superseded), "");
+
+    assert_eq!(leader.reply(1, OUTBID), "prepare 1");
+    assert_eq!(leader.step(Event::Superseded), "hand over");
+}
+
+#[test]
 fn a_proposal_is_withdrawn_only_if_no_replica_can_have_it() {
     let mut refused = Leader::new(plan(3));
     assert_eq!(refused.fail(1, UNKNOWN), "NoCoordinator");
