@@ -1,5 +1,7 @@
 # Alerts for Prometheus. What each means and what to do: docs/reference/metrics.md, "Alerts".
 # Each cluster needs a job of its own. Every rule goes by that label, so a healthy cluster hides no other's trouble.
+# Garage also exports the metrics whose names lack the prefix `troupe_`. A rule that uses such a metric selects
+# Troupe's nodes with `and on (job, instance) troupe_shards_ok`.
 groups:
   - name: troupe
     rules:
@@ -16,7 +18,9 @@ groups:
           summary: No node with a role answers Prometheus
       - alert: TroupeUnavailable
         # Ignore nodes that were removed or have not joined yet: they see no cluster.
-        expr: min by (job) (cluster_available unless on (job, instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0)) == 0
+        expr: |
+          min by (job) (cluster_available and on (job, instance) troupe_shards_ok
+            unless on (job, instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0)) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -82,7 +86,7 @@ groups:
         annotations:
           summary: "Access keys or admin tokens expire soon: troupe alarms names them"
       - alert: TroupeNodeAway
-        expr: max by (job) (cluster_storage_nodes - cluster_storage_nodes_ok) > 0
+        expr: max by (job) ((cluster_storage_nodes - cluster_storage_nodes_ok) and on (job, instance) troupe_shards_ok) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -98,6 +102,7 @@ groups:
         expr: |
           sum by (job, instance) (rate(api_k2v_error_counter{status_code=~"5.."}[5m]))
             / sum by (job, instance) (rate(api_k2v_request_counter{api_endpoint!="Pipeline"}[5m])) > 0.01
+            and on (job, instance) troupe_shards_ok
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -84,6 +84,15 @@ fn every_metric_of_the_dashboard_is_that_of_the_chosen_cluster() {
                 });
             let is_label = |name: &String| LABELS.contains(&name.as_str());
             assert!(named(&rest).iter().all(is_label), "{expression}");
+
+            // A Garage in the same job also exports the metrics that lack Troupe's prefix.
+            let is_shared = |name: &String| !name.starts_with("troupe_") && !is_label(name);
+            if named(expression).iter().any(is_shared) {
+                assert!(
+                    expression.contains("and on (job, instance) troupe_shards_ok"),
+                    "{expression}"
+                );
+            }
         }
     }
 }

@@ -146,3 +146,25 @@ tests:
         expr: *firing
         exp_samples:
           - {labels: '{alertname="TroupeDown"}', value: 1}
+  - name: a failing Garage raises no alert, in its own job or in the job of a healthy cluster
+    interval: 1m
+    input_series:
+      - {series: 'up{job="troupe",instance="a"}', values: 1x20}
+      - {series: 'troupe_shards_ok{job="troupe",instance="a"}', values: 1024x20}
+      - {series: 'cluster_available{job="troupe",instance="a"}', values: 1x20}
+      - {series: 'up{job="garage",instance="garage"}', values: 1x20}
+      - {series: 'cluster_available{job="garage",instance="garage"}', values: 0x20}
+      - {series: 'cluster_storage_nodes{job="garage",instance="garage"}', values: 3x20}
+      - {series: 'cluster_storage_nodes_ok{job="garage",instance="garage"}', values: 1x20}
+      - {series: 'api_k2v_error_counter{job="garage",instance="garage",status_code="503"}', values: 0+50x20}
+      - {series: 'api_k2v_request_counter{job="garage",instance="garage",api_endpoint="ReadItem"}', values: 0+100x20}
+      - {series: 'up{job="troupe",instance="garage"}', values: 1x20}
+      - {series: 'cluster_available{job="troupe",instance="garage"}', values: 0x20}
+      - {series: 'cluster_storage_nodes{job="troupe",instance="garage"}', values: 3x20}
+      - {series: 'cluster_storage_nodes_ok{job="troupe",instance="garage"}', values: 1x20}
+      - {series: 'api_k2v_error_counter{job="troupe",instance="garage",status_code="503"}', values: 0+50x20}
+      - {series: 'api_k2v_request_counter{job="troupe",instance="garage",api_endpoint="ReadItem"}', values: 0+100x20}
+    promql_expr_test:
+      - eval_time: 15m
+        expr: *firing
+        exp_samples: []
