@@ -20,6 +20,11 @@ start_node() { # FOLDER COMMAND...
     done
 }
 
+# Turns K2V_ENDPOINT into a list of three URLs, as a cluster has. An example that expects a single URL then fails.
+use_endpoint_list() {
+    export K2V_ENDPOINT=$K2V_ENDPOINT,$K2V_ENDPOINT,$K2V_ENDPOINT
+}
+
 stop_node() {
     kill -TERM "$node"
     wait "$node" || fail "the node did not stop cleanly: $(cat "$node_output.log")"

@@ -27,6 +27,7 @@ first_command() {
     (
         eval "$(grep '^export ' "$node_output")"
         try_examples README.md
+        use_endpoint_list
         cd "$folder"
         PATH=$built/debug:$PATH
         # Profiles are kept there.
@@ -50,6 +51,7 @@ signers() {
     program
     start_node "$folder" "$programs/troupe" dev
     eval "$(grep '^export ' "$node_output")"
+    use_endpoint_list
     cd "$folder"
     try_examples docs/how-to/clients.md
     try_examples docs/how-to/clients.md rust run_rust docs/how-to/clients.md

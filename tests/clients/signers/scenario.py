@@ -13,7 +13,8 @@ TOKEN = "x-garage-causality-token"
 
 
 def base_url():
-    return f"{os.environ['K2V_ENDPOINT']}/{os.environ['K2V_BUCKET']}"
+    endpoint = os.environ["K2V_ENDPOINT"].split(",")[0]
+    return f"{endpoint}/{os.environ['K2V_BUCKET']}"
 
 
 def url(partition_key=None, **query):

@@ -5,7 +5,7 @@ const assert = require('node:assert')
 const http = require('node:http')
 const aws4 = require('aws4')
 
-const { hostname, port } = new URL(process.env.K2V_ENDPOINT)
+const { hostname, port } = new URL(process.env.K2V_ENDPOINT.split(',')[0])
 const bucket = process.env.K2V_BUCKET
 const TOKEN = 'x-garage-causality-token'
 
