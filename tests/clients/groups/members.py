@@ -11,7 +11,7 @@ import tempfile
 import time
 import unittest
 from pathlib import Path
-from threading import Thread
+from threading import Barrier, Thread
 from unittest import mock
 
 import backend
@@ -201,6 +201,37 @@ class Members(unittest.TestCase):
         self.assertEqual(list(backend.kv.partitions(prefix=f"g/{self.home}/")), [])
         members = self.ann.call("account")["groups"][self.home]["members"]
         self.assertEqual(members[self.bob.id], {"name": "", "role": "former"})
+
+    def test_the_deletion_of_an_account_handles_its_groups_at_once_and_resumes_with_the_unfinished_ones(self) -> None:
+        groups = [self.home]
+        for _ in range(7):
+            groups.append(self.ann.call("create", name="Ann", title="Club")["group"])
+            self.bob.call("join", name="Bob", code=self.ann.call("invite", group=groups[-1], role="writer")["code"])
+        prefixes = [f"g/{group}/{self.bob.id}/" for group in groups]
+        for prefix in prefixes:
+            backend.kv[f"{prefix}2027"].set("e/1", "x")
+
+        # The barrier breaks unless the calls for all groups are in progress together.
+        together = Barrier(len(groups), timeout=120)
+        delete_partitions = backend.kv.delete_partitions
+
+        def fail_for_the_first_group(prefix: str) -> None:
+            together.wait()
+            if prefix == prefixes[0]:
+                raise Unavailable("away")
+            delete_partitions(prefix)
+
+        with mock.patch.object(backend.kv, "delete_partitions", fail_for_the_first_group), self.assertLogs():
+            self.assertEqual(self.bob.status("delete_account"), 503)
+
+        # This entry returns in a finished group, as it would after a restore.
+        backend.kv[f"{prefixes[1]}2027"].set("e/1", "x")
+        with mock.patch.object(backend.kv, "delete_partitions", wraps=delete_partitions) as deletion:
+            self.bob.call("delete_account")
+        self.assertCountEqual([call.args[0] for call in deletion.call_args_list], prefixes[:2])
+        for group in groups:
+            self.assertEqual(list(backend.kv.partitions(prefix=f"g/{group}/")), [])
+            self.assertEqual(backend.access.get(f"member/{group}/{self.bob.id}").json(), backend.NAMELESS)
 
     def test_a_member_who_joins_during_the_deletion_of_their_account_can_be_removed(self) -> None:
         def join_again(_prefix: str) -> None:
