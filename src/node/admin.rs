@@ -10,7 +10,7 @@ use actix_web::dev::ServerHandle;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
 use troupe_admin::console::{Console, ConsoleItems};
@@ -41,6 +41,8 @@ pub(super) struct AdminServers {
     pub(super) addr: Option<SocketAddr>,
     /// The API itself, for the calls that other nodes forward.
     pub(super) api: Admin,
+    /// The URL of the K2V port, which the console shows with a new key.
+    local_k2v_url: Arc<OnceLock<String>>,
     handles: Vec<ServerHandle>,
     /// The task that logs findings.
     logging: JoinHandle<()>,
@@ -119,6 +121,7 @@ impl AdminServers {
         let mut servers = AdminServers {
             addr: None,
             api: admin.clone(),
+            local_k2v_url: Arc::default(),
             handles: vec![on_socket],
             logging: actix_rt::spawn(findings::keep_logging(admin.clone())),
             socket_keeper,
@@ -136,6 +139,7 @@ impl AdminServers {
                 items,
                 certificate.is_some(),
                 config.requests.log_partition_keys,
+                Arc::clone(&servers.local_k2v_url),
             );
             servers.addr = bound.addrs().first().copied();
             let on_port = settings
@@ -144,6 +148,11 @@ impl AdminServers {
             servers.handles.push(on_port);
         }
         Ok(servers)
+    }
+
+    /// Tells the console the address of the K2V port, which is bound after the admin port.
+    pub(super) fn set_k2v_addr(&self, addr: SocketAddr, is_tls: bool) {
+        self.local_k2v_url.get_or_init(|| local_url(addr, is_tls));
     }
 
     /// Stops accepting calls and finishes those in progress.
@@ -248,15 +257,17 @@ async fn is_vacant(path: &Path) -> bool {
 }
 
 fn entrance(config: &Config, bound: &BoundSocket, is_tls: bool) -> ConsoleEntrance {
-    let scheme = if is_tls { "https" } else { "http" };
-    let local = bound
-        .addrs()
-        .first()
-        .map(|addr| format!("{scheme}://{}", reachable(*addr)));
+    let local = bound.addrs().first().map(|addr| local_url(*addr, is_tls));
     ConsoleEntrance {
         origin: config.public.admin_endpoint.clone().or(local),
         links: Tickets::new(LINK_LIFETIME),
     }
+}
+
+/// Returns the URL at which this machine reaches a listener.
+fn local_url(addr: SocketAddr, is_tls: bool) -> String {
+    let scheme = if is_tls { "https" } else { "http" };
+    format!("{scheme}://{}", reachable(addr))
 }
 
 /// The address at which this machine reaches a listener.

@@ -325,9 +325,11 @@ impl Node {
 
         // The K2V port is only reserved here. `serve` opens it.
         let capacity = connection_limits.k2v();
+        let disk = prober.disk.clone();
         let parts = K2vParts {
             replicas,
             control: control.clone(),
+            is_disk_stuck: Arc::new(move || disk.is_stuck()),
             capacity,
             beats: beats.clone(),
             metrics,
@@ -347,6 +349,9 @@ impl Node {
         } = k2v;
 
         let bound = addrs.first().copied();
+        if let Some(addr) = bound {
+            admin.set_k2v_addr(addr, certificates.k2v.is_some());
+        }
         let k2v_text = bound.map_or_else(|| k2v_addr.to_string(), |addr| addr.to_string());
         let line = format!(
             "node {id} started: K2V API on {k2v_text}, RPC on {}",

@@ -81,7 +81,7 @@ class WithScript(InBrowser):
         self.reveal("New key")
         self.page.get_by_role("textbox", name="Name", exact=True).fill(self.name)
         self.submit("Create the key")
-        key = re.findall(r"=(\w+)", self.page.get_by_role("status").locator("pre").inner_text())
+        key = re.findall(r"ACCESS_KEY\w*=(\w+)", self.page.get_by_role("status").locator("pre").inner_text())
         write = lambda pk: node.k2v("POST", self.name, [{"pk": pk, "sk": "s", "v": ""}], key).status
         self.assertEqual(write("u/ann"), 403)
 
@@ -140,6 +140,27 @@ class WithScript(InBrowser):
         self.submit("Delete the item")
         self.sees("Deleted or expired")
         self.assertEqual(node.item(**item)["values"], [])
+
+    def test_unedited_json_keeps_its_bytes_and_invalid_json_needs_a_confirmation(self):
+        item, value = dict(bucket="dev", pk=self.name, sk="ann"), b'{"b":1.10,"a":[]}'
+        node.put("dev", [(self.name, "ann", value)])
+        self.visit("/item", **item)
+        self.follow("Edit")
+        editor = self.page.url
+        self.submit("Save")
+        self.page.goto(editor)
+        self.fill("Value", '{"b": 2,}')
+        self.press("Save")
+        expect(self.page.get_by_role("alert")).to_contain_text("line 1 column 9")
+        self.assertEqual(node.item(**item)["values"], [value])
+
+        # Without the script, the error is a page of its own.
+        if not self.has_script:
+            self.page.goto(editor)
+            self.fill("Value", '{"b": 2,}')
+        self.page.get_by_role("checkbox", name="not valid JSON").check()
+        self.submit("Save")
+        self.assertEqual(node.item(**item)["values"], [b'{"b": 2,}'])
 
     def test_hostile_keys_and_values_are_shown_and_survive_an_edit(self):
         pk, values = "line\nend" + self.name, [HOSTILE_VALUE, b"a\r\nb", b"\xff\0"]
@@ -302,7 +323,10 @@ class Script(InBrowser):
 
     def test_the_copied_commands_read_the_item(self):
         variables = dict(re.findall(r"export (\w+)='?([^\s']+)", node.log.read_text()))
-        for key in ["plain", "it's $(x) ع\n\u202e"]:
+        one = variables["K2V_ENDPOINT"]
+        three = ",".join([one] * 3)
+        for key, endpoints in [("plain", one), ("listed", three), ("it's $(x) ع\n\u202e", three)]:
+            variables["K2V_ENDPOINT"] = endpoints
             node.put("dev", [(key, key, b"found")])
             for path, query in [("/item", {"sk": key}), ("/browse", {"prefix": key[:2]})]:
                 self.visit(path, bucket="dev", pk=key, **query)

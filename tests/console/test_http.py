@@ -1,6 +1,7 @@
 """The console over plain HTTP: who gets in, what a scope allows, and what a page may weigh."""
 
 import concurrent.futures
+import html
 import json
 import os
 import pathlib
@@ -133,6 +134,16 @@ class Scopes(unittest.TestCase):
         self.assertNotIn(secret, operator.get(page).text)
         self.assertNotIn(secret, node.log.read_text())
 
+    def test_the_exports_of_a_new_key_have_the_public_endpoints_or_else_the_local_one(self):
+        public = "https://a.example:3904,https://b.example:3904,https://c.example:3904"
+        configured = Node(self.addCleanup, TROUPE_K2V_API__PUBLIC_ENDPOINT=public)
+        for at, endpoint in [(node, f"http://{node.k2v_origin}"), (configured, public)]:
+            session = Session(at)
+            page = session.get(session.post("/console/key/create", name="exported").headers["location"])
+            exports = html.unescape(re.search(r"<pre>(unset[^<]*)", page.text)[1])
+            printed = subprocess.check_output(["bash", "-c", f"{exports}\nprintenv K2V_ENDPOINT AWS_REGION"], text=True)
+            self.assertEqual(printed.split(), [endpoint, "garage"])
+
     def test_no_page_holds_the_secret_of_a_key_and_no_stored_file_that_of_an_admin_token(self):
         token, bucket = node.token("*"), node.bucket("secrets")
         node.put("secrets", [("p", "s", b"v")])
@@ -168,6 +179,48 @@ class Editing(unittest.TestCase):
         self.assertEqual((node.item(**item)["values"], len(node.item(**item)["v"])), ([b"carl"], 1))
         self.assertEqual(self.send("delete", item, self.editor(item)), 303)
         self.assertEqual(node.item(**item)["v"], [None])
+
+    def editor_of(self, key, *values):
+        """Stores the values as siblings. Returns the item, the text in its editor, and a function that submits the editor."""
+        item = dict(bucket="dev", pk=self._testMethodName, sk=key)
+        for value in values:
+            node.put("dev", [(item["pk"], key, value)])
+        page = self.editor(item)
+        action = html.unescape(re.search(r'action="(/console/item/save[^"]*)"', page.text)[1])
+
+        def save(text, **fields):
+            return operator.post(action, etag=page.field("etag"), value=text.replace("\n", "\r\n"), **fields)
+
+        return item, html.unescape(re.search(r"<textarea[^>]*>\n([^<]*)<", page.text)[1]), save
+
+    def test_json_is_indented_in_the_editor_and_keeps_its_bytes_unless_it_is_edited(self):
+        odd = b'{"z":1.10,"a":[9007199254740993,1e999,{}],\r\n"z":"\\u00e9, <\\"]"}\n'
+        indented = '{\n  "z": 1.10,\n  "a": [\n    9007199254740993,\n    1e999,\n    {}\n  ],\n  "z": "\\u00e9, <\\"]"\n}'
+        too_long_to_indent = "[" + "1," * 20_000 + "1]"
+        cases = [(odd, indented), (too_long_to_indent.encode(), too_long_to_indent), (b" 7", " 7"), (b'{"a":', '{"a":')]
+        for at, (value, expected) in enumerate(cases):
+            item, text, save = self.editor_of(str(at), value)
+            self.assertEqual(text, expected)
+            self.assertEqual(save(text, expires="2100-01-01T00:00:00Z").status, 303)
+            self.assertEqual((node.item(**item)["values"], node.item(**item)["expires"]), ([value], [4102444800]))
+
+        item, text, save = self.editor_of("edited", odd)
+        self.assertEqual(save(text.replace("1.10", "2.50")).status, 303)
+        self.assertEqual(node.item(**item)["values"], [indented.replace("1.10", "2.50").encode()])
+
+        item, text, save = self.editor_of("siblings", b'{"a":1}', b'{"a":2}')
+        self.assertEqual(save(text).status, 303)
+        self.assertEqual(node.item(**item)["values"], ["".join(text.split()).encode()])
+
+    def test_invalid_json_replaces_json_only_after_a_confirmation(self):
+        too_long_to_edit = b"[" + b"1," * 50_000 + b"1]"
+        for at, values in enumerate([[b"{}"], [b"[1]", b"text"], [too_long_to_edit]]):
+            item, _, save = self.editor_of(str(at), *values)
+            for text, encoding in [('{"a":1,}', "text"), ("{} {}", "text"), ("", "text"), ("22ff22", "hex")]:
+                self.assertEqual(save(text, encoding=encoding).status, 400)
+            self.assertEqual(node.item(**item)["values"], values)
+            self.assertEqual([save("{", allow_invalid_json="1").status, save("{").status], [303, 412])
+            self.assertEqual(node.item(**item)["values"], [b"{"])
 
     def test_saving_keeps_the_expiry_and_merging_the_latest(self):
         far = 4_000_000_000

@@ -254,9 +254,7 @@ fn notice_of(notice: &Notice) -> Markup {
     html! {
         div.note.good role="status" {
             p { (line(&notice.text)) }
-            @if let Some((id, secret)) = &notice.credentials {
-                (copyable(&format!("unset K2V_URL\nexport AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}")))
-            }
+            @if let Some(exports) = &notice.exports { (copyable(exports)) }
         }
     }
 }

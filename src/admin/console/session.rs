@@ -9,7 +9,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{COOKIE, HOST, HeaderValue, ORIGIN};
 use actix_web::http::uri::Authority;
 use actix_web::{HttpRequest, web};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use troupe_base::ids::NodeId;
 use troupe_base::process::{cluster_now, lease_now};
 
@@ -32,8 +32,8 @@ pub(super) struct Session {
 /// What the next page shows once.
 pub(super) struct Notice {
     pub(super) text: String,
-    /// The id and the secret of a new access key.
-    pub(super) credentials: Option<(String, String)>,
+    /// Shell commands that set the variables for a new access key, including its secret.
+    pub(super) exports: Option<String>,
 }
 
 impl Sessions {
@@ -177,17 +177,27 @@ pub struct Console {
     pub(super) sessions: Arc<Sessions>,
     /// Whether the audit log names items by their keys, which may be personal data.
     pub(super) logs_keys: bool,
+    /// The URL at which this machine reaches the node's K2V port. The node sets it when it has
+    /// bound that port. It stays empty if the K2V API is on a Unix socket.
+    pub(super) local_k2v_url: Arc<OnceLock<String>>,
 }
 
 impl Console {
     /// A console without sessions. `is_tls` says whether its listener uses TLS.
-    pub fn new(admin: Admin, items: ConsoleItems, is_tls: bool, logs_keys: bool) -> Console {
+    pub fn new(
+        admin: Admin,
+        items: ConsoleItems,
+        is_tls: bool,
+        logs_keys: bool,
+        local_k2v_url: Arc<OnceLock<String>>,
+    ) -> Console {
         let sessions = Arc::new(Sessions::new(admin.identity.node, is_tls));
         Console {
             admin,
             items,
             sessions,
             logs_keys,
+            local_k2v_url,
         }
     }
 }

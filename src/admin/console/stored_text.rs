@@ -107,6 +107,20 @@ pub(super) fn value(
     (out.finish(), next)
 }
 
+/// Indents valid JSON. Only the whitespace between tokens changes, so the digits of numbers, escape
+/// sequences, the order of fields and repeated fields stay as they are.
+pub(super) fn indented(json: &str) -> String {
+    let mut text = String::new();
+    for JsonToken { token, indent, .. } in json_tokens(json) {
+        text.extend(line_break(indent));
+        text.push_str(token);
+        if token == ":" {
+            text.push(' ');
+        }
+    }
+    text
+}
+
 /// Whether a character draws nothing, looks like a space, or changes the direction of text.
 pub(super) fn is_invisible(c: char) -> bool {
     c.is_control()
@@ -223,28 +237,17 @@ impl Clipped {
         }
     }
 
-    /// Indents valid JSON. Its tokens are copied, so the order of fields and the digits of numbers
-    /// stay as they are.
+    /// Appends valid JSON, indented and coloured.
     fn json(&mut self, json: &str) {
-        let mut rest = json;
-        let mut depth = 0usize;
-        let mut previous = "";
-        loop {
-            rest = rest.trim_ascii_start();
-            if rest.is_empty() || !self.has_room() {
+        for JsonToken {
+            token,
+            start,
+            indent,
+        } in json_tokens(json)
+        {
+            if !self.has_room() {
                 return;
             }
-            let start = json.len() - rest.len();
-            let token;
-            (token, rest) = rest.split_at(token_length(rest));
-
-            let closes = matches!(token, "}" | "]");
-            let follows_opening = matches!(previous, "{" | "[");
-            depth = (depth + usize::from(follows_opening)).saturating_sub(usize::from(closes));
-            // A line begins after an opening bracket or before a closing one, but `{}` and `[]`
-            // stay together.
-            let begins_line = closes != follows_opening || previous == ",";
-            previous = token;
 
             // The tokens of earlier pages only set the depth.
             let skipped = token.floor_char_boundary(self.at.saturating_sub(start));
@@ -253,12 +256,11 @@ impl Clipped {
             }
             self.at = start + skipped;
 
-            if begins_line && skipped == 0 {
-                self.markup.push('\n');
-                self.markup
-                    .push_str(&"  ".repeat(depth.min(INDENT_LEVELS_MAX)));
+            if skipped == 0 {
+                self.markup.extend(line_break(indent));
             }
 
+            let rest = &json[start + token.len()..];
             let (open, close) = match token {
                 ":" => ("", " "),
                 "{" | "}" | "[" | "]" | "," => ("", ""),
@@ -278,6 +280,51 @@ impl Clipped {
         }
         PreEscaped(self.markup)
     }
+}
+
+/// A token of valid JSON, and its place in the indented text.
+struct JsonToken<'j> {
+    token: &'j str,
+    /// The offset of the token in the JSON, in bytes.
+    start: usize,
+    /// The level of indentation, if the token begins a line other than the first.
+    indent: Option<usize>,
+}
+
+/// Splits valid JSON into its tokens, without the whitespace between them.
+fn json_tokens(json: &str) -> impl Iterator<Item = JsonToken<'_>> {
+    let mut rest = json;
+    let mut depth = 0usize;
+    let mut previous = "";
+    std::iter::from_fn(move || {
+        rest = rest.trim_ascii_start();
+        if rest.is_empty() {
+            return None;
+        }
+        let start = json.len() - rest.len();
+        let token;
+        (token, rest) = rest.split_at(token_length(rest));
+
+        let closes = matches!(token, "}" | "]");
+        let follows_opening = matches!(previous, "{" | "[");
+        depth = (depth + usize::from(follows_opening)).saturating_sub(usize::from(closes));
+        // A line begins after an opening bracket or before a closing one, but `{}` and `[]` stay
+        // together.
+        let begins_line = closes != follows_opening || previous == ",";
+        previous = token;
+
+        let indent = begins_line.then_some(depth.min(INDENT_LEVELS_MAX));
+        Some(JsonToken {
+            token,
+            start,
+            indent,
+        })
+    })
+}
+
+/// Returns the whitespace that precedes a token with this [`JsonToken::indent`].
+fn line_break(indent: Option<usize>) -> Option<String> {
+    indent.map(|levels| format!("\n{}", "  ".repeat(levels)))
 }
 
 /// The length of the first token of valid JSON.

@@ -47,7 +47,7 @@ impl Done {
             next,
             notice: Notice {
                 text: text.into(),
-                credentials: None,
+                exports: None,
             },
         }
     }

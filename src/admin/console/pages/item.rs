@@ -16,7 +16,7 @@ use crate::console::limits::{
 use crate::console::stored_text::{self, ValueFormat};
 use crate::console::visit::{Done, Visit};
 use crate::console::widgets::{
-    Tone, badge, card, confirmed, count, empty, field, fit, pager, post_form, size, when,
+    Tone, badge, card, checkbox, confirmed, count, empty, field, fit, pager, post_form, size, when,
 };
 use crate::dates::rfc3339;
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
@@ -24,12 +24,19 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY};
 use maud::{Markup, Render, html};
+use serde::de::IgnoredAny;
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
 use troupe_causality::ETag;
 use troupe_gateway::http::ApiError;
 
 /// The fields of the query that name an item.
 const ITEM: &[&str] = &["bucket", "pk", "sk"];
+
+/// The fields of the query that name an item, and the value that the editor starts from.
+const EDITED_VALUE: &[&str] = &["bucket", "pk", "sk", "edit"];
+
+/// The label of the checkbox that confirms replacing JSON with something else.
+const NOT_JSON_LABEL: &str = "Save it even if it is not valid JSON";
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure> {
     let query = &visit.query;
@@ -293,6 +300,7 @@ fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
         (etag_field(item.etag))
         @if value.is_err() && visit.query.text("edit") != "new" { p.note.warning { "The item has changed. Its present values are below." } }
         (editor_fields(bytes, latest_expiry(item), bytes_max))
+        @if holds_json(item) { (checkbox(NOT_JSON_LABEL, "allow_invalid_json", false)) }
         div.buttons {
             button.primary { @if item.values.len() > 1 { "Replace all " (item.values.len()) " siblings" } @else { "Save" } }
             a.button href=(visit.query.url("/item", ITEM, &[])) { "Cancel" }
@@ -305,7 +313,11 @@ fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
         } else {
             "Edit"
         },
-        &post_form(visit, &visit.query.url("/item/save", ITEM, &[]), &form),
+        &post_form(
+            visit,
+            &visit.query.url("/item/save", EDITED_VALUE, &[]),
+            &form,
+        ),
     )
 }
 
@@ -322,14 +334,40 @@ fn latest_expiry(item: &ItemView) -> Option<u64> {
         .max()
 }
 
-/// The editor is empty if the value takes more than `bytes_max` bytes of markup.
+/// Whether the console shows any value of the item as JSON, which it does for objects and arrays.
+fn holds_json(item: &ItemView) -> bool {
+    let mut live = item
+        .values
+        .iter()
+        .filter_map(|value| value.bytes.as_deref());
+    live.any(|bytes| ValueFormat::of(bytes, "") == ValueFormat::Json)
+}
+
+/// Returns the indented text of a JSON object or array. Returns `None` for any other value, and
+/// for a value that is too long for the editor.
+fn indented_json(bytes: &[u8]) -> Option<String> {
+    if bytes.len() > EDITING_BYTES_MAX || ValueFormat::of(bytes, "") != ValueFormat::Json {
+        return None;
+    }
+    str::from_utf8(bytes).ok().map(stored_text::indented)
+}
+
+/// Renders the fields of the editor. JSON is indented if the result fits into `bytes_max` bytes of
+/// markup. The editor is empty if the value does not fit without indentation either.
 fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup {
-    let edited = (bytes.len() <= bytes_max)
-        .then(|| editable(bytes))
-        .map(|(text, is_hex)| (text.render(), is_hex));
-    let edited = edited.filter(|(text, _)| text.0.len() <= bytes_max);
+    let fitting = |bytes: &[u8]| {
+        let (text, is_hex) = (bytes.len() <= bytes_max).then(|| editable(bytes))?;
+        let text = text.render();
+        (text.0.len() <= bytes_max).then_some((text, is_hex))
+    };
+    let edited = indented_json(bytes)
+        .and_then(|json| fitting(json.as_bytes()))
+        .filter(|(_, is_hex)| !is_hex)
+        .or_else(|| fitting(bytes));
+
     let is_too_long = edited.is_none();
     let (text, is_hex) = edited.unwrap_or_default();
+    let rows = text.0.lines().count().clamp(8, 24);
     html! {
         @if is_too_long {
             p.note.warning {
@@ -338,7 +376,7 @@ fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup
             }
         }
         // A browser drops the first line end of a text area.
-        label { "Value" textarea name="value" rows="8" dir="auto" spellcheck="false" { "\n" (text) } }
+        label { "Value" textarea name="value" rows=(rows) dir="auto" spellcheck="false" { "\n" (text) } }
         div.pair {
             label { "Written as" select name="encoding" { option value="text" { "text" } option value="hex" selected[is_hex] { "hex" } } }
             (field("Expires", "expires", &expires.map(rfc3339).unwrap_or_default(), "never, or 12h, or 2030-01-31T12:00:00Z"))
@@ -373,6 +411,12 @@ pub(super) async fn save(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallF
         // A browser sends every line end as CR LF.
         _ => form.text("value").replace("\r\n", "\n").into_bytes(),
     };
+    let bytes = if visit.query.has("edit") {
+        edited_value(visit, form, bytes).await?
+    } else {
+        bytes
+    };
+
     let expires = form
         .expiry()?
         .map(|date| u64::try_from(date.as_millisecond()).unwrap_or(0));
@@ -386,6 +430,47 @@ pub(super) async fn save(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallF
         "The value is saved.",
     )
     .await
+}
+
+/// Compares the contents of the editor with the stored item, and returns the bytes to store.
+///
+/// If the user has not changed the indented JSON, returns the stored bytes, so that saving a new
+/// expiry or choosing a sibling does not reformat the value. Fails if `typed` would replace JSON
+/// with something else and the user has not confirmed that.
+async fn edited_value(
+    visit: &Visit<'_>,
+    form: &Fields,
+    typed: Vec<u8>,
+) -> Result<Vec<u8>, CallFailure> {
+    let (partition, sort_key) = address(visit, WRITE_ITEMS, form)?;
+    let item = visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?;
+    if item.etag != etag_of(form)? {
+        return Err(item_has_changed());
+    }
+
+    if let Ok(original) = chosen(visit, &item, "edit")
+        && let Some(stored) = &original.bytes
+        && indented_json(stored).is_some_and(|shown| shown.as_bytes() == typed)
+    {
+        return Ok(stored.clone());
+    }
+
+    if holds_json(&item) && !form.has("allow_invalid_json") {
+        check_json(&typed).map_err(|reason| {
+            invalid(format!(
+                "the item holds JSON, but the new value is not valid JSON: {reason}. Nothing was \
+                 changed: correct the value, or select \"{NOT_JSON_LABEL}\""
+            ))
+        })?;
+    }
+    Ok(typed)
+}
+
+/// Checks that `bytes` is valid JSON. The error says what is wrong, and where.
+fn check_json(bytes: &[u8]) -> Result<(), String> {
+    let text = str::from_utf8(bytes).map_err(|error| error.to_string())?;
+    serde_json::from_str::<IgnoredAny>(text).map_err(|error| error.to_string())?;
+    Ok(())
 }
 
 pub(super) async fn delete(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
@@ -408,9 +493,7 @@ async fn write(
     notice: &str,
 ) -> Result<Done, CallFailure> {
     let (partition, sort_key) = address(visit, WRITE_ITEMS, form)?;
-    let etag = ETag::from_digits(form.text("etag")).map_err(|_| {
-        invalid("the form lacks the ETag of the item, and nothing was done: reload the page")
-    })?;
+    let etag = etag_of(form)?;
 
     match visit
         .items(WRITE_ITEMS)?
@@ -418,9 +501,7 @@ async fn write(
         .await
     {
         Err(error) if error.status() == StatusCode::PRECONDITION_FAILED => {
-            let message = "the item is not as this form expects, because it was written or has expired meanwhile. \
-                           Nothing was changed: copy what you typed, and open the item again";
-            return Err(failure(error.status(), message));
+            return Err(item_has_changed());
         }
         written => written?,
     }
@@ -431,4 +512,17 @@ async fn write(
         ("sk", sort_key.as_str()),
     ];
     Ok(Done::new(url("/item", &item), notice))
+}
+
+/// Returns the ETag that the item had when the form was shown.
+fn etag_of(form: &Fields) -> Result<ETag, CallFailure> {
+    ETag::from_digits(form.text("etag")).map_err(|_| {
+        invalid("the form lacks the ETag of the item, and nothing was done: reload the page")
+    })
+}
+
+fn item_has_changed() -> CallFailure {
+    let message = "the item is not as this form expects, because it was written or has expired meanwhile. \
+                   Nothing was changed: copy what you typed, and open the item again";
+    failure(StatusCode::PRECONDITION_FAILED, message)
 }

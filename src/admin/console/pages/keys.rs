@@ -1,6 +1,7 @@
 //! Access keys. The console shows a secret once, after its key was created, and never asks for one.
 
 use super::grants;
+use super::snippets::shell;
 use crate::CallFailure;
 use crate::console::fields::{Fields, invalid, url};
 use crate::console::frame::Page;
@@ -155,18 +156,48 @@ fn request_of(form: &Fields) -> Result<UpdateKeyRequestBody, CallFailure> {
 
 pub(super) async fn create(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
     let key: GetKeyInfoResponse = visit.api.post("CreateKey", &[], &request_of(form)?).await?;
-    let text =
-        "The key is created. Copy its secret now: the console shows it only this once.".to_owned();
-    let next = url("/key", &[("id", &key.access_key_id)]);
     Ok(Done {
-        next,
-        notice: Notice {
-            text,
-            credentials: key
-                .secret_access_key
-                .map(|secret| (key.access_key_id, secret)),
-        },
+        next: url("/key", &[("id", &key.access_key_id)]),
+        notice: creation_notice(visit, &key),
     })
+}
+
+/// Returns the notice for a new key, with the `export` lines that a client needs to use the key.
+fn creation_notice(visit: &Visit<'_>, key: &GetKeyInfoResponse) -> Notice {
+    let identity = &visit.console.admin.identity;
+    let (endpoint, advice) = match (
+        &identity.public.k2v_endpoint,
+        visit.console.local_k2v_url.get(),
+    ) {
+        (Some(public), _) => (Some(public), ""),
+        (None, Some(local)) => (
+            Some(local),
+            " K2V_ENDPOINT is the node's local address, because k2v_api.public_endpoint is not set.",
+        ),
+        (None, None) => (
+            None,
+            " Set K2V_ENDPOINT yourself, because k2v_api.public_endpoint is not set.",
+        ),
+    };
+
+    let variables = [
+        ("K2V_ENDPOINT", endpoint),
+        ("AWS_REGION", Some(&identity.region)),
+        ("AWS_ACCESS_KEY_ID", Some(&key.access_key_id)),
+        ("AWS_SECRET_ACCESS_KEY", key.secret_access_key.as_ref()),
+    ];
+    // Clients would prefer the URL of another key, if the shell has one.
+    let mut lines = vec!["unset K2V_URL".to_owned()];
+    for (name, value) in variables {
+        lines.extend(value.map(|value| format!("export {name}={}", shell(value))));
+    }
+
+    Notice {
+        text: format!(
+            "The key is created. Copy its secret now: the console shows it only this once.{advice}"
+        ),
+        exports: Some(lines.join("\n")),
+    }
 }
 
 pub(super) async fn update(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {

@@ -19,6 +19,9 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 const CURL: &str = "curl --aws-sigv4 \"aws:amz:$AWS_REGION:k2v\" \\\n  --user \"$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY\" \\\n  \
                     --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD'";
 
+/// Expands to the first URL in `K2V_ENDPOINT`, which may list several nodes of a cluster.
+const FIRST_ENDPOINT: &str = "${K2V_ENDPOINT%%,*}";
+
 pub(super) fn of_item(visit: &Visit<'_>) -> Markup {
     let [bucket, pk, sk] = ["bucket", "pk", "sk"].map(|name| visit.query.text(name));
     // A ReadBatch takes any key. Versions of curl differ in how they sign a path or a query with
@@ -26,7 +29,7 @@ pub(super) fn of_item(visit: &Visit<'_>) -> Markup {
     let is_simple =
         |key: &str| !key.starts_with('.') && utf8_percent_encode(key, RESERVED).to_string() == key;
     let curl = match is_simple(pk) && is_simple(sk) {
-        true => format!("{CURL} \\\n  \"$K2V_ENDPOINT/{bucket}/{pk}?sort_key={sk}\""),
+        true => format!("{CURL} \\\n  \"{FIRST_ENDPOINT}/{bucket}/{pk}?sort_key={sk}\""),
         false => read_batch(
             bucket,
             &serde_json::json!({ "partitionKey": pk, "start": sk, "singleItem": true }),
@@ -102,7 +105,7 @@ fn card(curl: &str, cli: &str, python: &str) -> Markup {
 
 fn read_batch(bucket: &str, query: &serde_json::Value) -> String {
     format!(
-        "{CURL} \\\n  --request SEARCH \"$K2V_ENDPOINT/{bucket}\" --data-binary {}",
+        "{CURL} \\\n  --request SEARCH \"{FIRST_ENDPOINT}/{bucket}\" --data-binary {}",
         shell(&format!("[{query}]"))
     )
 }
@@ -116,7 +119,7 @@ fn python_start(bucket: &str) -> String {
 
 /// One word for bash or zsh. Invisible characters are written as bytes, so what is pasted is what
 /// was seen.
-fn shell(text: &str) -> String {
+pub(super) fn shell(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {
         return text.to_owned();
