@@ -10,6 +10,7 @@ import base64
 import functools
 import io
 import itertools
+import math
 import os
 import re
 import secrets
@@ -31,6 +32,7 @@ from troupe_k2v import Bucket, Denied, OutcomeUnknown, Unavailable
 
 WRITERS = 3
 ACCOUNTS_AT_ONCE = 5
+NIGHT_MS = 8 * 3600 * 1000
 KEEP_A_COPY = """async (value) => {
   const { Bucket } = await import('/troupe-k2v.js')
   window.LocalCopy = (await import('/local-copy.js')).LocalCopy
@@ -92,6 +94,36 @@ def writes_under_way_are_deleted_too(cluster: Cluster, backend: SimpleNamespace,
     assert kept == 0
 
 
+def outcome_seconds_max() -> int:
+    """Returns how long a node can keep an outcome after its request, according to the server's limits."""
+    source = (Path(__file__).parents[3] / "actors/base/limits/quorum.rs").read_text()
+
+    def limit(name: str) -> int:
+        return math.prod(map(int, re.search(rf"const {name}: u64 = (.*);", source)[1].split("*")))
+
+    return (limit("OUTCOME_KEPT_MS") + limit("REQUEST_ID_AHEAD_MS_MAX")) // 1000 + limit("OUTCOME_PURGE_INTERVAL_S")
+
+
+def restart_after_a_night(cluster: Cluster) -> None:
+    """Restarts all nodes as if they had been stopped for eight hours, so that none trusts its clock."""
+    for index, node in enumerate(cluster.nodes):
+        node.terminate()
+        assert node.wait() == 0
+        saved = cluster.folder / f"{index}/last-time"
+        trusted, waited, highest = map(int, saved.read_text().split())
+        saved.write_text(f"{trusted - NIGHT_MS} {waited} {highest - NIGHT_MS}\n")
+
+    nodes = range(len(cluster.nodes))
+    cluster.nodes = [cluster.start_node(index) for index in nodes]
+    cluster.await_success(lambda: all(cluster.command(index, "healthcheck") for index in nodes))
+
+
+def has_deleted_an_expired_value(cluster: Cluster, node: int) -> bool:
+    command = ["curl", "--silent", "--unix-socket", cluster.folder / f"{node}/admin.sock", "http://node/metrics"]
+    metrics = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    return float(re.search(r"^troupe_expiry_items_total (.*)", metrics, re.MULTILINE)[1]) > 0
+
+
 def no_file_of_a_node_keeps_a_value(cluster: Cluster, backend: SimpleNamespace, commands: str) -> None:
     kv, nodes = backend.kv, range(len(cluster.nodes))
     secret, neighbour = secrets.token_hex(12), secrets.token_hex(12)
@@ -108,6 +140,11 @@ def no_file_of_a_node_keeps_a_value(cluster: Cluster, backend: SimpleNamespace, 
     assert backend.delete_account("eve") > 0
     assert cluster.command(0, "backup", "restore", str(cluster.folder / "backups"), "--bucket", BUCKET, "--yes")
     assert kv["u/eve/notes"].get("0") and backend.accounts.get("eve").text() == "deleted"
+
+    # While the clocks are untrusted, an expired value is hidden from the deletion, but stays in the store.
+    restart_after_a_night(cluster)
+    kv["u/eve/sessions"].set("a", secret, expires_in=1)
+    cluster.await_success(lambda: not kv["u/eve/sessions"].get("a"))
     backend.delete_again()
     assert not any(kv.partitions(prefix="u/eve/"))
     for node in nodes:
@@ -115,7 +152,12 @@ def no_file_of_a_node_keeps_a_value(cluster: Cluster, backend: SimpleNamespace, 
 
     path = f"{Path(cluster.troupe).parent}:{os.environ['PATH']}"
     environment = {"PATH": path, "TROUPE_CONFIG_FILE": str(cluster.folder / "0.toml")}
-    subprocess.run(["bash", "-ec", commands], env=environment, check=True)
+    # Instead of sleeping, check the guide's time against the limits, and wait only for the expired value.
+    before, seconds, after = re.split(r"&&\nsleep (\d+).*", commands)
+    assert int(seconds) > outcome_seconds_max()
+    subprocess.run(["bash", "-ec", before], env=environment, check=True)
+    cluster.await_success(lambda: all(has_deleted_an_expired_value(cluster, node) for node in nodes))
+    subprocess.run(["bash", "-ec", after], env=environment, check=True)
     for node in nodes:
         cluster.nodes[node].terminate()
         assert cluster.nodes[node].wait() == 0
