@@ -44,7 +44,7 @@ export interface SyncStatus {
   readonly refused: readonly { readonly sortKey: string; readonly error: SyncError }[]
   /**
    * Why the last attempt failed, or else the last refusal. Beside the server's codes there are
-   * `Contended`, `CorsBlocked`, `DeviceFull`, `Undeliverable` and `Closed`.
+   * `Contended`, `CorsBlocked`, `DeviceFull`, `StorageUnavailable`, `Undeliverable` and `Closed`.
    */
   readonly error: SyncError | undefined
   /**

@@ -4,6 +4,7 @@
 //
 //   record, receipt, merges              the rules for one item, without I/O
 //   disk, step, state, reads, database   the storage that all tabs share
+//   connection                           reconnection if the browser drops IndexedDB
 //   stored                               all copies of a user
 //   leadership, syncer, session          the one tab that syncs
 //   sender, planner, turns, batches      edits on their way to the store

@@ -1,4 +1,4 @@
-// The only module that uses IndexedDB.
+// The layout of a copy in IndexedDB, and the transactions that read and write it.
 //
 //   store     key                     value
 //   items     the sort key in UTF-8   a record (record.js); indexes list the unsent and unmerged
@@ -8,9 +8,10 @@
 // A browser may freeze a tab at any moment, and a transaction that waits for that tab's script
 // blocks all other tabs. So a transaction here makes all its requests at once, and commits.
 
-import { decodeText, utf8 } from '../encoding.js'
+import { decodeText, randomName, utf8 } from '../encoding.js'
 import { K2VError } from '../errors.js'
-import { RANGE_READ_KEYS_MIN } from './limits.js'
+import { Connection, isConnectionFailure, openExisting, VERSION } from './connection.js'
+import { RANGE_READ_KEYS_MIN, WRITERS_MAX } from './limits.js'
 import { Record, same } from './record.js'
 
 const STORES = ['items', 'batches', 'state']
@@ -18,9 +19,11 @@ const INDEXES = ['since', 'small', 'large', 'unmerged']
 
 export class Database {
   #connection
+  /** Identifies this object in the `writers` of the state. */
+  #writer = randomName().slice(0, 8)
 
   static async open(name) {
-    const request = indexedDB.open(name, 1)
+    const request = indexedDB.open(name, VERSION)
     request.onupgradeneeded = () => {
       const items = request.result.createObjectStore('items')
       for (const index of INDEXES) items.createIndex(index, index)
@@ -33,31 +36,33 @@ export class Database {
 
   /** Undefined if there is none, or no longer. It closes when another tab deletes it. */
   static async openExisting(name) {
-    const request = indexedDB.open(name, 1)
-    request.onupgradeneeded = () => request.transaction.abort()
-    try {
-      const database = new Database(await resultOf(request))
-      database.onTakenAway(() => database.close())
-      return database
-    } catch (error) {
-      if (error.name !== 'AbortError') throw error
-      return undefined
+    const handle = await openExisting(name)
+    return handle && new Database(handle)
+  }
+
+  constructor(handle) {
+    this.#connection = new Connection(handle)
+  }
+
+  /**
+   * Reconnects from now on if the browser drops the connection, provided that the stored state
+   * continues the state that `lastSeen` returns. `onEnd` receives an error if the database is
+   * deleted, cleared or replaced, or cannot be opened again.
+   */
+  keepOpen(lastSeen, onEnd) {
+    const isExpected = async (handle) => {
+      const stored = await stateOf(handle)
+      // If this object has erased the copy, it has yet to learn that its commit succeeded.
+      if (stored?.isErased) return Boolean(stored.writers?.has(this.#writer))
+      const { identity, revision } = lastSeen()
+      return stored?.identity === identity && stored.revision >= revision
     }
-  }
-
-  constructor(connection) {
-    this.#connection = connection
-  }
-
-  /** `listener` is called if another tab deletes the database, or the browser evicts it. */
-  onTakenAway(listener) {
-    this.#connection.onversionchange = this.#connection.onclose = listener
+    this.#connection.keepOpen(isExpected, onEnd)
   }
 
   /** Undefined in a new database. */
-  async state() {
-    const [states] = await this.#read('state', (store) => [store.getAll()])
-    return states[0]
+  state() {
+    return this.#connection.use(stateOf)
   }
 
   /** An item that the copy lacks has an empty record. */
@@ -99,48 +104,50 @@ export class Database {
     }
 
     // Only a cursor goes backwards in all browsers, so this one transaction does wait for script.
-    const items = this.#connection.transaction('items').objectStore('items')
-    const request = items.openCursor(range, 'prev')
-    const records = []
-    for (let cursor; (cursor = await resultOf(request)); cursor.continue()) {
-      if (records.push(recordOf(cursor.value)) === limit) break
-    }
-    return records
+    return this.#connection.use(async (handle) => {
+      const request = handle.transaction('items').objectStore('items').openCursor(range, 'prev')
+      const records = []
+      for (let cursor; (cursor = await resultOf(request)); cursor.continue()) {
+        if (records.push(recordOf(cursor.value)) === limit) break
+      }
+      return records
+    })
   }
 
   /**
    * Stores `state` and what a step has `pending`, if the stored state is the
    * revision before. Otherwise it stores nothing and returns false.
+   *
+   * A commit whose connection is dropped may have succeeded. Repeating it is safe, because the
+   * repetition is then refused, and the stored `writers` show whose commit has caused the refusal.
    */
   async commit(state, pending, durability) {
-    const transaction = this.#connection.transaction(STORES, 'readwrite', { durability })
-    const [items, batches, states] = STORES.map((name) => transaction.objectStore(name))
-    const ended = new Promise((resolve) => (transaction.oncomplete = transaction.onabort = resolve))
+    const { revision } = state
+    const writers = withWriter(state.writers, this.#writer, revision)
+    let attempts = 0
+    let definiteFailure
 
-    try {
-      // Compare and swap: the unique index refuses a second state beside one of another revision.
-      states.delete(state.revision - 1)
-      states.add({ ...state, single: 0 })
+    const attempt = async (handle) => {
+      attempts++
+      const failure = await write(handle, { ...state, writers }, pending, durability)
+      if (!failure) return true
 
-      for (const store of state.isErased ? [items, batches] : []) store.clear()
-      for (const [key, record] of pending.items ?? []) {
-        if (record) items.put(rowOf(record), utf8(key))
-        else items.delete(utf8(key))
-      }
-      for (const [id, writes] of pending.batches ?? []) {
-        if (writes) batches.put(writes, id)
-        else batches.delete(id)
-      }
-      transaction.commit()
-    } catch (error) {
-      transaction.abort()
-      throw explained(error)
+      // Browsers differ in the error that they give for a refused request after `commit`.
+      const stored = await stateOf(handle)
+      if (!stored || stored.revision < revision) throw (definiteFailure = explained(failure))
+      if (stored.writers?.get(this.#writer) === revision) return true
+      const isUnknown = attempts > 1 && mayHaveForgotten(stored.writers, revision)
+      if (isUnknown) throw this.#connection.giveUp(failure)
+      return false
     }
 
-    if ((await ended).type === 'complete') return true
-    // Browsers differ in the error that they give for a refused request after `commit`.
-    if ((await this.state())?.revision >= state.revision) return false
-    throw explained(transaction.error)
+    try {
+      return await this.#connection.use(attempt)
+    } catch (error) {
+      // The copy must not go on after an unknown outcome, because its callers repeat failed steps.
+      const isUnknown = error !== definiteFailure && isConnectionFailure(error)
+      throw isUnknown ? this.#connection.giveUp(error) : error
+    }
   }
 
   close() {
@@ -170,11 +177,62 @@ export class Database {
   }
 
   #read(storeName, makeRequests) {
-    const transaction = this.#connection.transaction(storeName)
-    const requests = makeRequests(transaction.objectStore(storeName))
-    transaction.commit()
-    return Promise.all(requests.map(resultOf))
+    return this.#connection.use((handle) => read(handle, storeName, makeRequests))
   }
+}
+
+async function read(handle, storeName, makeRequests) {
+  const transaction = handle.transaction(storeName)
+  const requests = makeRequests(transaction.objectStore(storeName))
+  transaction.commit()
+  return await Promise.all(requests.map(resultOf))
+}
+
+async function stateOf(handle) {
+  const [states] = await read(handle, 'state', (store) => [store.getAll()])
+  return states[0]
+}
+
+/** Runs the transaction of a commit. Resolves to its error if it is aborted, or else to undefined. */
+function write(handle, state, pending, durability) {
+  const transaction = handle.transaction(STORES, 'readwrite', { durability })
+  const [items, batches, states] = STORES.map((name) => transaction.objectStore(name))
+
+  try {
+    // Compare and swap: the unique index refuses a second state beside one of another revision.
+    states.delete(state.revision - 1)
+    states.add({ ...state, single: 0 })
+
+    for (const store of state.isErased ? [items, batches] : []) store.clear()
+    for (const [key, record] of pending.items ?? []) {
+      if (record) items.put(rowOf(record), utf8(key))
+      else items.delete(utf8(key))
+    }
+    for (const [id, writes] of pending.batches ?? []) {
+      if (writes) batches.put(writes, id)
+      else batches.delete(id)
+    }
+    transaction.commit()
+  } catch (error) {
+    transaction.abort()
+    throw explained(error)
+  }
+
+  return new Promise((resolve) => {
+    transaction.oncomplete = () => resolve(undefined)
+    transaction.onabort = () => resolve(transaction.error ?? new DOMException('', 'AbortError'))
+  })
+}
+
+/** Returns `writers` with this commit as the newest entry, and without the oldest if it is full. */
+function withWriter(writers, writer, revision) {
+  const others = Array.from(writers ?? []).filter(([other]) => other !== writer)
+  return new Map([...others, [writer, revision]].slice(-WRITERS_MAX))
+}
+
+/** Returns whether later writers may have displaced the entry of the commit with this revision. */
+function mayHaveForgotten(writers, revision) {
+  return writers?.size === WRITERS_MAX && Math.min(...writers.values()) > revision
 }
 
 /**

@@ -3,9 +3,9 @@
 // A step is stored only if no other was since it read the state. That alone makes it atomic. The
 // Web Lock around it only keeps tabs from spoiling each other's steps, so it can be stolen.
 
-import { InvalidRequest } from '../errors.js'
 import { serialiser } from '../time.js'
 import { Condition } from './condition.js'
+import { closedError } from './connection.js'
 import { Database } from './database.js'
 import { STEP_WAIT_MAX_MS } from './limits.js'
 import { newState } from './state.js'
@@ -63,7 +63,7 @@ export class Disk {
     this.lastEditAtOpen = state.lastEdit
     this.closed = this.#closing.signal
     this.#database = database
-    database.onTakenAway(() => this.close())
+    database.keepOpen(() => this.state, (reason) => this.close(reason))
     this.#channel = new BroadcastChannel(name)
     this.#channel.onmessage = ({ data: keys }) => this.refresh(keys).catch(() => {})
   }
@@ -134,8 +134,7 @@ export class Disk {
   /** The steps that were asked for before are still made. */
   close(reason) {
     if (this.closed.aborted) return
-    const message = 'the local copy was closed or erased: open it again'
-    this.#closing.abort(reason ?? new InvalidRequest(message, { code: 'Closed' }))
+    this.#closing.abort(reason ?? closedError())
     this.#inTurn(() => {
       this.#database.close()
       this.#channel.close()

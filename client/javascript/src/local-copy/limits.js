@@ -11,6 +11,19 @@ export const RANGE_READ_KEYS_MIN = 16
  * repeated.
  */
 export const STEP_WAIT_MAX_MS = 1_000
+/**
+ * How a dropped connection to IndexedDB is opened again. Safari may never answer a request to open,
+ * so each has a timeout. After `attempts` failures in a visible page, the copy closes with
+ * `StorageUnavailable`. A hidden page keeps trying, with `hiddenPauseMs` between attempts.
+ */
+export const RECONNECTION = { timeoutMs: 10_000, attempts: 6, hiddenPauseMs: 2_000 }
+/** On how many connections a transaction is tried. After that, the call fails with its error. */
+export const TRANSACTION_ATTEMPTS_MAX = 4
+/**
+ * For how many instances the state records the last commit. If so many others commit while a tab
+ * reconnects, that tab cannot learn the outcome of its commit, and closes with `StorageUnavailable`.
+ */
+export const WRITERS_MAX = 16
 /** How often tabs ping the one that syncs. They take over if a ping is unanswered at the next. */
 export const LEADER_PING_MS = 1_500
 /** How often a tab that has lost the lead because of its credentials tries them again. */

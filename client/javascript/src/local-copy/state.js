@@ -11,6 +11,8 @@ export function newState(revision) {
     revision,
     /** Tells this copy from one that was made under the same name after `erase`. */
     identity: randomName(),
+    /** The last revision that each recent writer has committed. `Database.commit` maintains it. */
+    writers: new Map(),
     /** The session that may sync. */
     leader: undefined,
 

@@ -189,3 +189,30 @@ def a_new_tab_takes_over_from_a_frozen_one(user: User, kind) -> None:
     device.tabs[0].wait_for_function("globalThis.isStuck")
     device.open()
     assert device.sync() == user.items() == {"count": ["1"]}
+
+
+@in_a_browser
+def a_copy_reconnects_unless_the_browser_has_cleared_its_storage(user: User, kind) -> None:
+    device = kind()
+    [tab] = device.tabs
+    # Every third write commits, but the page only sees its connection close.
+    tab.evaluate("""() => {
+      const { commit } = IDBTransaction.prototype
+      let writes = 0
+      IDBTransaction.prototype.commit = function () {
+        commit.call(this)
+        if (this.mode !== 'readwrite' || ++writes % 3) return
+        this.addEventListener('complete', (event) => event.stopImmediatePropagation(), { capture: true })
+        this.db.close()
+        setTimeout(() => this.db.dispatchEvent(new Event('close')))
+      }
+    }""")
+    for _ in range(9):
+        assert device.call("count") is None
+    assert device.sync() == user.items() == {"count": ["9"]}
+
+    storage = {"origin": device.url.rstrip("/"), "storageTypes": "indexeddb"}
+    device.context.new_cdp_session(tab).send("Storage.clearDataForOrigin", storage)
+    wait_until("it closes", lambda: device.call("status")["error"] == "Closed")
+    assert device.call("count") == "Closed"
+    assert not device.call("stored")

@@ -110,6 +110,9 @@ const application = {
 
   count: (by = 1) => copy.update('count', (item) => item.json(0) + by),
 
+  /** Returns the name of the error, also of one that comes from the browser. */
+  countOrFail: () => application.count().catch((error) => error.name),
+
   set: (values) =>
     copy.setMany(Object.entries(values).map(([key, value]) => [key, value ?? DELETE])),
 

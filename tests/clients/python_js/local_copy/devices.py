@@ -1,6 +1,7 @@
 """The two kinds of devices. `device.call(NAME, …)` runs the function of that name in device.py or device.js."""
 
 import json
+import random
 import secrets
 import sqlite3
 import subprocess
@@ -57,6 +58,9 @@ class Device:
     def sync(self) -> dict[str, list[str]]:
         assert self.call("sync", WAIT_SECONDS_MAX) is True, f"{self.name} does not sync: {self.call('status')}"
         return self.call("entries")
+
+    def disturb_storage(self, rng: random.Random) -> None:
+        """Drops a tab's connections to its storage within the next moments. Only a simulated browser does so."""
 
     def restart(self, backup=None) -> None:
         """Kills all tabs, and opens one. In between, the disk may go back to a result of `back_up`."""

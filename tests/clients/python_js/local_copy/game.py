@@ -167,6 +167,8 @@ class Game:
 
 def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
     rng, restores = random.Random(seed), seed % 2 == 1
+    # A separate generator gives a seed the same steps in the simulation and with real devices.
+    storage_rng = random.Random(seed)
     is_in_place = seed % 4 == 3
     save = user.store.take_images if is_in_place else user.store.snapshot
     go_back = user.store.roll_back if is_in_place else user.store.restore
@@ -180,6 +182,8 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
     for step in range(steps):
         [name], device = rng.choices([*WEIGHTS], [*WEIGHTS.values()]), rng.choice(devices)
         user.log.append(f"step {step}: {name} {device.name}")
+        if storage_rng.random() < FAULT_ODDS * 2:
+            device.disturb_storage(storage_rng)
         getattr(game, name)(device)
         if restores and step == snapshot_at:
             save()

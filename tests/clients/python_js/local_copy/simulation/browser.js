@@ -5,7 +5,7 @@
 
 import process from 'node:process'
 import { createInterface } from 'node:readline'
-import { IDBKeyRange, indexedDB, newDatabase } from './indexed-db.js'
+import { dropConnections, IDBKeyRange, indexedDB, newDatabase } from './indexed-db.js'
 import { cancel, loop, runDueTasks, schedule } from './tasks.js'
 
 const profiles = new Map()
@@ -34,6 +34,7 @@ const commands = {
       tasksLeft: Infinity,
       isKilled: false,
       onKill: [],
+      openFaults: [],
     })
     return id
   },
@@ -51,6 +52,21 @@ const commands = {
     const tab = tabs.get(id)
     const target = ['online', 'offline'].includes(type) ? tab.window : tab.document
     schedule(tab, () => target.dispatchEvent(new Event(type)))
+  },
+
+  /** `openFaults` are the outcomes of the tab's next requests to open a database. */
+  dropConnections({ tab: id, manner, openFaults, afterTransactions }) {
+    const tab = tabs.get(id)
+    const drop = () => {
+      tab.openFaults = openFaults
+      dropConnections(tab, manner)
+    }
+    if (afterTransactions) tab.onExecuted = () => --afterTransactions === 0 && drop()
+    else drop()
+  },
+
+  hide({ tab, isHidden }) {
+    tabs.get(tab).document.hidden = isHidden
   },
 
   configure({ profile, settings }) {

@@ -3,6 +3,7 @@
 import itertools
 import json
 import math
+import random
 import shutil
 import subprocess
 from pathlib import Path
@@ -11,6 +12,9 @@ from ..devices import CREDENTIALS, HERE, Device
 from ..store import User
 from . import clock
 from .network import Exchange
+
+DROP_MANNERS = ["event", "stuck", "closing", "errors", "late"]
+"""`Connection.drop` in indexed-db.js describes them."""
 
 _ids = itertools.count(1)
 
@@ -109,6 +113,24 @@ class SimulatedBrowser(Device):
     def freeze(self, tab: int, after_turns: float = 0) -> None:
         """With `math.inf`, it thaws."""
         self.browser.ask("freeze", tab=tab, afterTasks=None if after_turns == math.inf else after_turns)
+
+    def drop_connections(self, tab: int, manner: str, open_faults: list[str] = (), after: int = 0) -> None:
+        """Drops the tab's connections now, or as soon as `after` further transactions have taken effect.
+
+        The tab's next requests to open a database meet `open_faults`: `fail`, `hang`, `slow` or `dead`.
+        """
+        self.browser.ask("dropConnections", tab=tab, manner=manner, openFaults=open_faults, afterTransactions=after)
+
+    def disturb_storage(self, rng: random.Random) -> None:
+        open_faults = rng.choices(["fail", "dead"], k=rng.randrange(2))
+        self.drop_connections(rng.choice(self.tabs), rng.choice(DROP_MANNERS), open_faults, rng.randint(1, 6))
+
+    def clear_storage(self) -> None:
+        """Deletes all databases without telling their connections."""
+        self.restore(self.browser.ask("backUp", profile="a profile without databases"))
+
+    def set_hidden(self, tab: int, is_hidden: bool) -> None:
+        self.browser.ask("hide", tab=tab, isHidden=is_hidden)
 
     def set_full(self, is_full: bool) -> None:
         self.configure(isFull=is_full)

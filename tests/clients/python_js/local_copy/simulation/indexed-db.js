@@ -4,7 +4,9 @@
 // its commit, so a backup is a reference.
 
 import { Buffer } from 'node:buffer'
-import { loop, schedule } from './tasks.js'
+import { cancel, loop, schedule } from './tasks.js'
+
+const SLOW_OPEN_MS = 12_000
 
 export const IDBKeyRange = {
   bound(low, high, isLowOpen = false, isHighOpen = false) {
@@ -28,6 +30,14 @@ export const indexedDB = {
     const { tab } = loop
     const request = {}
     const attempt = () => {
+      const fault = tab.openFaults.shift()
+      if (fault === 'hang') return
+      if (fault === 'slow') return schedule(tab, attempt, SLOW_OPEN_MS)
+      if (fault === 'fail') {
+        request.error = lostError()
+        return request.onerror()
+      }
+
       const existing = tab.profile.databases.get(name)
       if (existing?.isDoomed) return existing.afterDeletion.push(() => schedule(tab, attempt))
 
@@ -38,6 +48,7 @@ export const indexedDB = {
       if (request.error) return request.onerror()
 
       tab.profile.databases.set(name, database)
+      if (fault === 'dead') request.result.drop('errors')
       request.onsuccess()
     }
     schedule(tab, attempt)
@@ -64,6 +75,18 @@ export function newDatabase(stores) {
   return { stores, durable: stores, connections: new Set(), isDoomed: false, afterDeletion: [] }
 }
 
+/** Drops all connections of a tab. `Connection.drop` describes the manners. */
+export function dropConnections(tab, manner) {
+  for (const { connections } of [...tab.profile.databases.values()]) {
+    for (const each of [...connections]) if (each.tab === tab) each.drop(manner)
+  }
+}
+
+function lostError() {
+  const message = 'Connection to Indexed Database server lost. Refresh the page to try again'
+  return new DOMException(message, 'UnknownError')
+}
+
 function deleteIfUnused(profile, name) {
   const database = profile.databases.get(name)
   if (!database?.isDoomed || database.connections.size) return
@@ -72,6 +95,10 @@ function deleteIfUnused(profile, name) {
 }
 
 class Connection {
+  /** The transactions that have not reported their end. */
+  transactions = new Set()
+  #failsTransactions = false
+
   constructor(name, database, tab) {
     Object.assign(this, { name, database, tab })
     database.connections.add(this)
@@ -85,8 +112,30 @@ class Connection {
   }
 
   transaction(_, mode, { durability } = {}) {
-    if (!this.database.connections.has(this)) throw new DOMException('closed', 'InvalidStateError')
-    return new Transaction(this, mode === 'readwrite', durability)
+    const isOpen = this.database.connections.has(this) || this.#failsTransactions
+    if (!isOpen) throw new DOMException('closed', 'InvalidStateError')
+    const transaction = new Transaction(this, mode === 'readwrite', durability)
+    if (this.#failsTransactions) transaction.interrupt({ isReported: true })
+    return transaction
+  }
+
+  /**
+   * Drops the connection as Safari does. A transaction that has taken effect but has not reported
+   * that yet fails like the others.
+   *
+   *   event     transactions abort, and a `close` event follows (jakearchibald/idb-keyval#175)
+   *   stuck     there is a `close` event, but transactions never end
+   *   closing   there is no event, and `transaction` throws (dexie/Dexie.js#1139)
+   *   errors    there is no event, and all later transactions fail (Expensify/App#87864)
+   *   late      as `closing`, but the aborted transactions still take effect
+   */
+  drop(manner) {
+    this.close()
+    this.#failsTransactions = manner === 'errors'
+    for (const transaction of this.transactions) {
+      transaction.interrupt({ isReported: manner !== 'stuck', takesEffect: manner === 'late' })
+    }
+    if (['event', 'stuck'].includes(manner)) schedule(this.tab, () => this.onclose?.())
   }
 
   close() {
@@ -98,10 +147,38 @@ class Connection {
 class Transaction {
   #tab
   #requests = []
+  #unfinished
+  #execution
+  #isInterrupted = false
 
-  constructor({ database, tab }, writes, durability) {
+  constructor({ database, tab, transactions }, writes, durability) {
     this.#tab = tab
-    schedule(tab, () => this.#execute(database, writes, durability), tab.profile.settings.diskMs)
+    this.#unfinished = transactions.add(this)
+    const execute = () => this.#execute(database, writes, durability)
+    this.#execution = schedule(tab, execute, tab.profile.settings.diskMs)
+  }
+
+  interrupt({ isReported, takesEffect }) {
+    this.#isInterrupted = true
+    this.#unfinished.delete(this)
+    if (!takesEffect) cancel(this.#execution)
+    if (!isReported) return
+
+    schedule(this.#tab, () => {
+      this.error = lostError()
+      for (const request of this.#requests) {
+        request.error = this.error
+        request.onerror?.()
+      }
+      this.onabort?.({ type: 'abort' })
+    })
+  }
+
+  #finish(report) {
+    schedule(this.#tab, () => {
+      this.#unfinished.delete(this)
+      if (!this.#isInterrupted) report()
+    })
   }
 
   objectStore(name) {
@@ -153,17 +230,19 @@ class Transaction {
       if (writes && this.#tab.profile.settings.isFull) {
         throw new DOMException('full', 'QuotaExceededError')
       }
+      if (writes && this.#tab.profile.settings.failsWrites) throw lostError()
     } catch (error) {
       this.error = error
-      return schedule(this.#tab, () => this.onabort({ type: 'abort' }))
+      return this.#finish(() => this.onabort({ type: 'abort' }))
     }
 
     database.stores = stores
     if (durability === 'strict') database.durable = stores
-    schedule(this.#tab, () => {
+    this.#finish(() => {
       for (const request of this.#requests) request.onsuccess?.()
       this.oncomplete?.({ type: 'complete' })
     })
+    this.#tab.onExecuted?.()
   }
 
   /** It goes backwards. */

@@ -1,0 +1,174 @@
+// A connection to an IndexedDB database that is opened again if the browser drops it.
+//
+// Safari drops connections when its storage process ends, for example while the page is in the
+// background. There may be a `close` event, or only errors from later transactions, and a
+// transaction that was in progress may never end. A browser also drops connections when it clears
+// a site's storage, so reconnecting never creates a database, and checks the one that it finds.
+
+import { InvalidRequest, K2VError } from '../errors.js'
+import { pause, within } from '../time.js'
+import { BACKOFF_MS, RECONNECTION, TRANSACTION_ATTEMPTS_MAX } from './limits.js'
+
+export const VERSION = 1
+
+export class Connection {
+  /** The `IDBDatabase`. It is undefined after the browser has dropped it, and after `close`. */
+  #handle
+  /** The promise of the reconnection that is in progress. */
+  #reconnection
+  /** The functions that reject the calls of `use` that are running on `#handle`. */
+  #interrupts = new Set()
+  /** The error that `use` throws once the connection has ended permanently. */
+  #endReason
+  #isExpected
+  #onEnd
+
+  constructor(handle) {
+    this.name = handle.name
+    this.#adopt(handle)
+  }
+
+  /**
+   * Turns on reconnection. `isExpected` receives each new `IDBDatabase`, and resolves to whether
+   * that database may be used. `onEnd` receives an error if the database is being deleted, has been
+   * replaced, or cannot be opened again.
+   */
+  keepOpen(isExpected, onEnd) {
+    this.#isExpected = isExpected
+    this.#onEnd = onEnd
+  }
+
+  /**
+   * Calls `work` with the `IDBDatabase`, and returns its result. If the connection fails, `work` is
+   * called again with a new one, so `work` must be idempotent.
+   */
+  async use(work) {
+    for (let attempt = 1;; attempt++) {
+      while (!this.#handle) await this.#reconnect()
+      const handle = this.#handle
+      try {
+        return await this.#interruptibly(work(handle))
+      } catch (error) {
+        const mayRepeat = this.#isExpected && attempt < TRANSACTION_ATTEMPTS_MAX
+        if (!mayRepeat || !isConnectionFailure(error)) throw error
+        this.#drop(handle)
+      }
+    }
+  }
+
+  /** Ends the connection because the browser's storage keeps failing. Returns the error to throw. */
+  giveUp(cause) {
+    const message = "the browser's storage has failed: reload the page. " +
+      'An edit that was in progress may have been stored'
+    return this.#end(new K2VError(message, { code: 'StorageUnavailable', cause }))
+  }
+
+  /** Closes the connection permanently. Transactions that have begun still complete. */
+  close(reason = closedError()) {
+    this.#endReason ??= reason
+    this.#handle?.close()
+    this.#handle = undefined
+  }
+
+  #adopt(handle) {
+    this.#handle = handle
+    handle.onversionchange = () => (this.#onEnd ? this.#onEnd(closedError()) : this.close())
+    handle.onclose = () => {
+      this.#drop(handle)
+      // Reconnect at once, so that an idle copy also notices that its storage was cleared.
+      if (!this.#handle) this.#reconnect().catch(() => {})
+    }
+  }
+
+  #drop(handle) {
+    if (handle !== this.#handle) return
+    this.#handle = undefined
+    handle.close()
+    for (const interrupt of this.#interrupts) interrupt(droppedError())
+  }
+
+  #interruptibly(promise) {
+    let interrupt
+    return new Promise((resolve, reject) => {
+      this.#interrupts.add(interrupt = reject)
+      promise.then(resolve, reject)
+    }).finally(() => this.#interrupts.delete(interrupt))
+  }
+
+  #end(reason) {
+    this.close(reason)
+    this.#onEnd?.(reason)
+    return reason
+  }
+
+  #reconnect() {
+    return this.#reconnection ??= this.#openAgain().finally(() => (this.#reconnection = undefined))
+  }
+
+  async #openAgain() {
+    if (!this.#isExpected) throw this.#endReason ?? droppedError()
+
+    let failures = 0
+    while (!this.#endReason) {
+      try {
+        const open = (timeout) => this.#openChecked(timeout)
+        const handle = await within(RECONNECTION.timeoutMs, undefined, open)
+        if (handle && !this.#endReason) return this.#adopt(handle)
+        handle?.close()
+        this.#end(closedError())
+      } catch (error) {
+        // Storage may fail for as long as a page is hidden, and no user is waiting then.
+        const isHidden = globalThis.document?.hidden
+        if (!isHidden && ++failures === RECONNECTION.attempts) this.giveUp(error)
+        else await pause(isHidden ? RECONNECTION.hiddenPauseMs : BACKOFF_MS.base * 2 ** failures)
+      }
+    }
+    throw this.#endReason
+  }
+
+  /** Returns a new handle, or undefined if the expected database no longer exists. */
+  async #openChecked(timeout) {
+    const handle = await openExisting(this.name)
+    if (!handle) return undefined
+
+    // A handle that stays open without an owner would block the deletion of the database.
+    let isUsable = false
+    let isBeingDeleted = false
+    handle.onversionchange = () => (isBeingDeleted = true)
+    timeout.addEventListener('abort', () => handle.close())
+    try {
+      isUsable = !timeout.aborted && (await this.#isExpected(handle)) && !isBeingDeleted
+      return isUsable ? handle : undefined
+    } finally {
+      if (!isUsable) handle.close()
+    }
+  }
+}
+
+/** Opens a database without creating it. Returns undefined if it does not exist. */
+export function openExisting(name) {
+  return new Promise((resolve, reject) => {
+    const request = indexedDB.open(name, VERSION)
+    let isMissing = false
+    request.onupgradeneeded = () => {
+      isMissing = true
+      request.transaction.abort()
+    }
+    request.onsuccess = () => resolve(request.result)
+    request.onerror = () => (isMissing ? resolve(undefined) : reject(request.error))
+  })
+}
+
+/** Returns whether `error` is one that browsers report for a dropped connection. */
+export function isConnectionFailure(error) {
+  return ['AbortError', 'InvalidStateError', 'UnknownError'].includes(error?.name)
+}
+
+export function closedError() {
+  const message = 'the local copy was closed or erased: open it again'
+  return new InvalidRequest(message, { code: 'Closed' })
+}
+
+function droppedError() {
+  return new DOMException('the browser has closed the connection to IndexedDB', 'AbortError')
+}
