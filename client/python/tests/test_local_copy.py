@@ -188,6 +188,18 @@ class WithoutANode(unittest.TestCase):
         self.assertRaisesRegex(k2v.InvalidRequest, "closed or erased", old.set, "milk", "2 litres")
         self.assertEqual(self.sql("SELECT * FROM items"), [])
 
+    @unittest.skipIf(sys.platform == "win32", "an open file cannot be deleted")
+    def test_a_copy_whose_file_was_deleted_closes_at_its_next_write(self) -> None:
+        for is_replaced in (False, True):
+            copy = self.open(self.file)
+            copy.set("milk", "2 litres")
+            self.file.unlink()
+            successor = self.open(self.file) if is_replaced else None
+
+            self.assertRaisesRegex(k2v.InvalidRequest, "closed or erased", copy.set, "milk", "none")
+            self.assertEqual(copy.status.error and copy.status.error.code, "Closed")
+            self.assertFalse(successor.get("milk").exists if successor else self.file.exists())
+
     def test_a_damaged_file_is_not_skipped_in_silence(self) -> None:
         self.open(self.file).close()
         self.file.write_bytes(self.file.read_bytes()[:5000])

@@ -60,7 +60,7 @@ class Disk:
 
     @contextmanager
     def step(self, *, writes: bool = True) -> Iterator[Step]:
-        with self._turn():
+        with self._turn(), self._closing_if_moved():
             with self._transaction(writes):
                 saved = self._saved_state()
                 state = State.decode(saved) if saved else None
@@ -210,6 +210,17 @@ class Disk:
                 yield
             finally:
                 self._stepping_thread = None
+
+    @contextmanager
+    def _closing_if_moved(self) -> Iterator[None]:
+        """Closes the copy if its file was deleted or replaced, because SQLite then refuses all further writes."""
+        try:
+            yield
+        except sqlite3.OperationalError as error:
+            if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_READONLY_DBMOVED:
+                raise
+            self._close()
+            raise _closed_error() from error
 
     @contextmanager
     def _transaction(self, writes: bool) -> Iterator[None]:
