@@ -71,21 +71,40 @@ signers() {
     stop_node
 }
 
-# The fixtures of the guide for testing an application, each under its own test runner.
+# The fixtures of the guide for testing an application, each under its own test runner, with tests that pass and tests that crash.
 fixtures() {
-    local page=docs/how-to/test-application.md
+    local crash page=docs/how-to/test-application.md
     program
     PATH=$programs:$PATH
     cd "$scratch"
 
     blocks "$page" rust >shop.rs
+    cat >>shop.rs <<'END'
+#[test]
+#[ignore]
+fn crashes() {
+    let _running = Node::start();
+    eprintln!("the test crashes");
+    match std::env::var("CRASH").unwrap().as_str() {
+        "exit" => std::process::exit(1),
+        _ => panic!(),
+    }
+}
+END
     rust_package "$page" shop.rs tests/shop.rs
     cargo test --quiet --manifest-path "$package/Cargo.toml" | grep -F 'ok. 1 passed'
+    for crash in panic exit; do
+        try_crash env CRASH="$crash" cargo test --quiet --manifest-path "$package/Cargo.toml" --test shop -- --ignored --nocapture
+    done
 
     if provide_python clients/python_js; then
         blocks "$page" py,conftest >conftest.py
         blocks "$page" py,test >test_shop.py
         PYTHONPATH=$root/client/python/src "$python" -B -m pytest --quiet --basetemp pytest test_shop.py
+        for crash in 'raise KeyboardInterrupt' 'os.kill(os.getpid(), 9)'; do
+            printf 'import os\ndef test_crash(bucket):\n    print("the test", "crashes", flush=True)\n    %s\n' "$crash" >test_crash.py
+            try_crash env PYTHONPATH="$root/client/python/src" "$python" -B -m pytest --capture=no --basetemp pytest test_crash.py
+        done
     else
         skip "the fixture for pytest" "pip cannot install it here"
     fi
@@ -98,11 +117,39 @@ fixtures() {
         blocks "$page" js,test >shop.test.js
         node --test --test-reporter=tap shop.test.js | tee tap
         grep -qx '# pass 2' tap
+        for crash in 'throw new Error()' 'process.exit(1)' 'process.kill(process.pid, "SIGKILL")'; do
+            printf 'import "./troupe.js"\nconsole.error("the test", "crashes")\n%s\n' "$crash" >crash.test.js
+            try_crash node --test --test-reporter=tap crash.test.js
+        done
     else
         skip "the fixture for Node.js" "there is no Node.js 20 or newer"
     fi
 
     try_service_container "$page"
+}
+
+# Runs a test that crashes after its fixture has started a node. Checks that the runner fails, and that the node ends.
+try_crash() { # COMMAND...
+    local status=0 id folder=$scratch/crash
+    rm -rf "$folder"
+    mkdir "$folder"
+    # This `troupe` records the process id of the node.
+    cat >"$folder/troupe" <<END
+#!/bin/sh
+[ "\$1" != dev ] || echo \$\$ >"$folder/id"
+exec "$programs/troupe" "\$@"
+END
+    chmod +x "$folder/troupe"
+
+    { PATH=$folder:$PATH timeout "$TROUPE_TEST_TIME_LIMIT" "$@"; } >"$folder/output" 2>&1 || status=$?
+    grep -qF 'the test crashes' "$folder/output" || fail "the test did not reach its crash: $*: $(cat "$folder/output")"
+    [ "$status" -ne 0 ] || fail "the runner did not report the crash: $*"
+    [ "$status" -ne 124 ] || fail "the runner hangs after a crash: $*"
+
+    id=$(cat "$folder/id")
+    timeout "$TROUPE_TEST_TIME_LIMIT" tail --pid="$id" --sleep-interval=0.1 --follow /dev/null && return
+    kill -9 "$id"
+    fail "a node is left running after a crash: $*"
 }
 
 # Runs the image's command with its configuration and the service's variables, and writes with the job's URL.
