@@ -8,7 +8,17 @@ import { createInterface } from 'node:readline'
 import { Duplex } from 'node:stream'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
-import { Bucket, Conflict, DELETE, K2VError, Lock, NEVER, Queue, RateLimit } from 'troupe-k2v'
+import {
+  Bucket,
+  Conflict,
+  DELETE,
+  Denied,
+  K2VError,
+  Lock,
+  NEVER,
+  Queue,
+  RateLimit,
+} from 'troupe-k2v'
 
 const NODES = fileURLToPath(new URL('../../../tests/clients/python_js/scripted', import.meta.url))
 
@@ -109,6 +119,7 @@ class Socket extends Duplex {
     super()
     this.#connection = nodes.ask('connect', { endpoint: Number(host.slice('node'.length)) })
     this.#connection.then(async (connection) => {
+      if (connection === 'unplugged') return
       await nextTurn()
       this.connecting = false
       if (!CONNECTION_FAILURES[connection]) return this.emit('connect')
@@ -121,7 +132,7 @@ class Socket extends Duplex {
   _read() {}
 
   async _write(chunk, _, written) {
-    if (CONNECTION_FAILURES[await this.#connection]) return
+    if (typeof await this.#connection === 'string') return
     this.#request += chunk
     const [head, body] = this.#request.split('\r\n\r\n')
     const length = Number(/^content-length: (\d+)/im.exec(head)?.[1] ?? 0)
@@ -187,7 +198,7 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
     poll: ({ timeout }, key, token) => items.poll(key, token, { timeoutSeconds: timeout }),
     partitions: (options) => bucket.partitions(options),
     deletePartitions: (_, prefix) => bucket.deletePartitions(prefix),
-    revoke: (_, prefix) => bucket.revoke(prefix),
+    revoke: ({ subject }, prefix) => bucket.revoke(prefix ?? { subject }),
     forgetHits: (_, key) => rate.reset(key),
     isHeld: () => held.isHeld,
     renew: () => held.renew(),
@@ -275,9 +286,17 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
 async function runTrial({ tasks, options }) {
   const key = { accessKeyId: 'id', secretAccessKey: 'secret' }
   let serial = 0
-  const renew = () => {
+  const renew = async () => {
     const sessionToken = `s${++serial}`
-    return { ...key, accessKeyId: options.replaces_key ? `id${serial}` : 'id', sessionToken }
+    const accessKeyId = options.replaces_key ? `id${serial}` : 'id'
+    if (options.backend?.length) {
+      note('asked')
+      const [seconds, outcome] = options.backend.shift()
+      await sleep(seconds)
+      if (outcome === 'fails') throw new Error('the backend is down')
+      if (outcome === 'denies') throw new Denied('signed out')
+    }
+    return { ...key, accessKeyId, sessionToken }
   }
   const bucket = new Bucket({
     bucket: 'b',

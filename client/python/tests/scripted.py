@@ -30,6 +30,7 @@ from typing import Any
 from unittest import mock
 
 import troupe_k2v as k2v
+from troupe_k2v._effects import Join
 from troupe_k2v._signals import TERMINATION
 
 NODES = Path(__file__).parents[3] / "tests/clients/python_js/scripted"
@@ -143,10 +144,16 @@ class Thread:
         self.join = ended.wait
 
 
-def at_once(function: Callable[[], object]) -> Future[object]:
-    future = Future[object]()
-    future.set_result(function())
-    return future
+def at_once(function: Callable[[], object], future: Future[object]) -> None:
+    try:
+        future.set_result(function())
+    except Exception as error:
+        future.set_exception(error)
+
+
+def join(effect: Join) -> None:
+    if not effect.future.done() and not CLOCK.wait(effect.timeout, effect.future.done):
+        raise TimeoutError
 
 
 class Nodes:
@@ -177,11 +184,18 @@ class Socket:
         """When the node goes on, or `None` if it has closed the connection."""
 
     def connect(self, address: tuple[str, int]) -> None:
+        if not self.try_connect(address):
+            CLOCK.wait(self._timeout)
+            raise TimeoutError
+
+    def try_connect(self, address: tuple[str, int]) -> bool:
+        """Returns false if the host drops all packets."""
         self._connection = self._nodes.ask("connect", endpoint=int(address[0].removeprefix("node")))
         if self._connection == "refused":
             raise ConnectionRefusedError
         if self._connection == "untrusted":
             raise ssl.SSLCertVerificationError
+        return bool(self._connection != "unplugged")
 
     def send(self, data: bytes) -> int:
         self.sendall(data[:BUFFER_BYTES])
@@ -230,11 +244,9 @@ class Selector(selectors.SelectSelector):
 
 
 class Loop(asyncio.SelectorEventLoop):
-    async def getaddrinfo(self, host: Any, port: Any, **_: Any) -> Any:
-        return socket.getaddrinfo(host, port)
-
     async def sock_connect(self, sock: Any, address: Any) -> None:
-        sock.connect(address)
+        if not sock.try_connect(address):
+            await self.create_future()
 
     async def sock_sendall(self, sock: Any, data: Any) -> None:
         sock.sendall(data)
@@ -290,10 +302,31 @@ class Trial:
         def kind(name: str) -> Any:
             return getattr(k2v, f"Async{name}" if is_async else name)
 
-        def renewed() -> k2v.Credentials:
+        def renewed() -> object:
             serial = next(serials)
-            return k2v.Credentials(f"id{serial}" if options.get("replaces_key") else "id", "secret", f"s{serial}")
+            issued = k2v.Credentials(f"id{serial}" if options.get("replaces_key") else "id", "secret", f"s{serial}")
+            if not backend:
+                return issued
+            self._note("asked")
+            seconds, outcome = backend.pop(0)
 
+            def answer() -> k2v.Credentials:
+                if outcome == "fails":
+                    raise ConnectionError("the backend is down")
+                if outcome == "denies":
+                    raise k2v.Denied("signed out")
+                return issued
+
+            async def answer_later() -> k2v.Credentials:
+                await asyncio.sleep(seconds)
+                return answer()
+
+            if is_async:
+                return answer_later()
+            time.sleep(seconds)
+            return answer()
+
+        backend = options.get("backend", [])
         self._nodes = nodes
         self._is_async = is_async
         serials = itertools.count(1)
@@ -360,8 +393,8 @@ class Trial:
     def _do_delete_partitions(self, prefix: str) -> object:
         return self._bucket.delete_partitions(prefix)
 
-    def _do_revoke(self, prefix: str) -> object:
-        return self._bucket.revoke(prefix)
+    def _do_revoke(self, *prefix: str, **options: str) -> object:
+        return self._bucket.revoke(*prefix, **options)
 
     async def _do_hit(self, key: str, cost: int = 1) -> object:
         hit = await done(self._rate.hit(key, cost))
@@ -466,12 +499,15 @@ def replace_the_system(nodes: Nodes) -> None:
         "time.sleep": lambda seconds: CLOCK.wait(seconds) or None,
         # A worker that has stopped raises the signal again, and this process goes on like process 1 of a container.
         "signal.raise_signal": lambda _: None,
-        "socket.getaddrinfo": (resolve := lambda host, port, **_: [(0, 0, 0, "", (host, port))]),
+        "socket.getaddrinfo": lambda host, port, **_: [(0, 0, 0, "", (host, port))],
+        "troupe_k2v._http.in_thread": at_once,
+        "troupe_k2v._asyncio.in_thread": at_once,
+        "troupe_k2v._asyncio.socket": sockets,
+        "troupe_k2v._blocking.in_thread": lambda *given: CLOCK.start(partial(at_once, *given)),
+        "troupe_k2v._blocking._join": join,
+        "troupe_k2v._blocking.socket": sockets,
         "troupe_k2v._blocking.threading": SimpleNamespace(Thread=Thread, Event=Event),
     }
-    sockets.getaddrinfo = resolve
-    for driver in ("_blocking", "_asyncio"):
-        replacements |= {f"troupe_k2v.{driver}.socket": sockets, f"troupe_k2v.{driver}.in_thread": at_once}
     for target, replacement in replacements.items():
         mock.patch(target, replacement).start()
 

@@ -2,12 +2,13 @@
 
 import base64
 import json
-from itertools import pairwise, permutations
+from functools import partial
+from itertools import pairwise, permutations, product
 
 from faults import FAULTS, Fault, Late, Raw, slow
 from node import EVENTS, STREAM, WATCHED, Attempt, Node, event, item_event
 from store import Job, encode
-from trial import Client, step
+from trial import Client, Trial, step
 
 ITEMS = {"a": "1", "b": "2", "c": "3"}
 SOON = 2_000_000_000.5
@@ -108,6 +109,34 @@ def deadline_bounds_calls_without_an_id(client: Client) -> None:
     node.store.put("a", "0")
     trial = client.run(node, step("poll", "a", "t1", timeout=50), deadline=4)
     assert trial.last.value == "1"
+
+
+def write_without_a_connection_is_unavailable(client: Client) -> None:
+    for cold, endpoints, deadline in product((False, True), (1, 3), (2, 5)):
+        for call in (step("incr", "a"), step("insert", "a", "x"), step("acquire", wait=1)):
+            # Two concurrent additions share a pipeline.
+            for beside in ([], [[step("sleep", 1), call]]):
+                node = Node().outage("unplugged", start=0 if cold else 1)
+                options = {"cold": cold, "endpoints": endpoints, "deadline": deadline}
+                trial = client.run(node, step("sleep", 1), call, beside=beside, **options)
+                assert set(trial.results) == {"unavailable"}
+                assert call["call"] == "acquire" or trial.last.at - 1 <= deadline + OVERRUN
+
+    # The wait ends while a connection is being made.
+    trial = client.run(Node().outage("unplugged"), step("sleep", 1), step("acquire", wait=1))
+    assert trial.last.error == "unavailable"
+
+    # A copy that was sent earlier stays in doubt.
+    trial = client.run(Node(["silent"]).outage("unplugged"), step("incr", "a"), deadline=8)
+    assert trial.last.error == "unknown"
+
+
+def deadline_covers_the_probes_of_silent_endpoints(client: Client) -> None:
+    for cold, deadline, idle in product((False, True), (2, 3, 5), (1, 40)):
+        for call in (step("get", "a"), step("incr", "a"), step("insert", "a", "x")):
+            node = Node().outage("frozen", start=0 if cold else 1)
+            trial = client.run(node, step("sleep", idle), call, cold=cold, endpoints=5, deadline=deadline)
+            assert trial.last.error and trial.last.at - idle <= deadline + OVERRUN
 
 
 def only_a_node_proves_the_address(client: Client) -> None:
@@ -300,10 +329,16 @@ def clock_and_region_are_corrected(client: Client) -> None:
             assert sum(attempt.request.body.count('"b"') for attempt in node.attempts) == 1, "it was not remembered"
 
         # A revocation is dated by the same clock as the credentials that it ends.
-        node = Node()
-        node.clock_offset = offset * 10
-        client.run(node, step("get", "a"), step("revoke", "users/"), cold=True)
-        assert abs(node.attempts[-1].request.json["now"] / 1000 - node.wall - node.clock_offset) < 5
+        for revoke, scope in [
+            (step("revoke", "users/"), {"prefix": "users/"}),
+            (step("revoke", subject="bob"), {"subject": "bob"}),
+        ]:
+            node = Node()
+            node.clock_offset = offset * 10
+            client.run(node, step("get", "a"), revoke, cold=True)
+            body = {name: value for name, value in node.attempts[-1].request.json.items() if value is not None}
+            assert abs(body.pop("now", 0) / 1000 - node.wall - node.clock_offset) < 5, f"{scope} has the wrong time"
+            assert body == scope
 
     node = Node()
     node.region = "elsewhere"
@@ -378,6 +413,53 @@ def rightly_denied_caller_seldom_asks_for_credentials(client: Client) -> None:
     assert trial.last.error == "denied" and len(trial.node.attempts) == 1
 
 
+def slow_credentials_function_is_asked_once(client: Client) -> None:
+    def asked(trial: Trial) -> list[int]:
+        return [round(at) for at, text in trial.notes if text == "asked"]
+
+    # The function outlasts an attempt, or even several calls, and its result is kept.
+    calls = [step("incr", "a"), step("sleep", 10), step("incr", "a")]
+    for seconds, results in [(1.5, [1, 2]), (4, [1, 2]), (9, ["unavailable", 1]), (17, ["unavailable", 1])]:
+        backend = [(seconds, "works")] * 9
+        trial = client.run(Node(), *calls, cold=True, deadline=5, renewable=True, backend=backend)
+        assert trial.results == results and asked(trial) == [0]
+
+    # A function that hangs is abandoned after the timeout of 30 s, however many calls wait for it.
+    beside = [[step("sleep", start), step("incr", "b")] for start in range(1, 20)]
+    backend = [(1000, "works"), *[(0.1, "works")] * 9]
+    trial = client.run(Node(), step("incr", "a"), beside=beside, cold=True, renewable=True, backend=backend)
+    assert trial.last.value == 1 and len(asked(trial)) == 2 and asked(trial)[1] >= 30
+
+    # Refusals that arrive during a renewal, or after it, cause no other renewal.
+    node = Node([Raw((delay, '{"code": "ExpiredToken", "message": ""}'), status=403) for delay in (1, 2, 5)], ITEMS)
+    options = {"renewable": True, "pipelining": False, "backend": [(0, "works"), *[(2, "works")] * 9]}
+    trial = client.run(node, beside=[[step("sleep", 1), step("get", "a")]] * 3, **options)
+    assert trial.results == ["1"] * 3 and asked(trial) == [0, 2]
+
+
+def failed_renewal_after_a_denial_spares_other_calls(client: Client) -> None:
+    # The write is denied whenever it is sent, and the reads begin during and after its renewal.
+    for answer in [(0.1, "fails"), (1000, "works")]:
+        node = Node(items=ITEMS).outage("disabled", 0.4, 2.9)
+        reads = [step("sleep", 3), step("get", "a"), step("sleep", 20), step("get", "a")]
+        options = {"renewable": True, "deadline": 1.5, "backend": [(0, "works"), *[answer] * 99]}
+        trial = client.run(node, step("sleep", 0.5), step("incr", "b"), beside=[reads], **options)
+        assert trial.results == ["unavailable", "1", "1"] and trial.outcomes[1][1].at < 3.1
+
+    # The key may have been replaced, so a refused call outlasts the function's failures.
+    backend = [(0, "works"), (0.1, "fails"), (0.1, "fails")]
+    for call in (step("incr", "a"), step("watch", 1)):
+        node = Node()
+        node.plan(0.5, partial(node.disabled_tokens.add, "s1"))
+        trial = client.run(node, step("sleep", 1), call, renewable=True, backend=backend)
+        assert not trial.last.error
+
+    # A user who is signed out loses the old credentials.
+    backend = [(0, "works"), *[(0.1, "denies")] * 9]
+    trial = client.run(Node(["disabled"], ITEMS), step("incr", "b"), step("get", "a"), renewable=True, backend=backend)
+    assert trial.results == ["denied", "denied"]
+
+
 def concurrent_calls_outlast_a_replaced_key(client: Client) -> None:
     """One refusal arrives only after the others have had the credentials renewed."""
     late = Raw((3, '{"code": "AccessDenied", "message": ""}'), status=403)
@@ -432,7 +514,8 @@ def broken_take_outlasts_many_credentials(client: Client) -> None:
 def partitions_are_deleted_until_a_further_pass_finds_none(client: Client) -> None:
     delete = step("delete_partitions", "u/bob/")
     others = {"u/bo": "1", "u/bob": "1", "u/bobby/a": "1"}
-    for count in (0, 1, 20, 45):
+    # The last count has more pages than a call has passes.
+    for count in (0, 1, 20, 45, 230):
         for arrivals in ([], [0.5], [0.5, 1.5]):
             node = Node(items=others | {f"u/bob/{number}": "1" for number in range(count)})
             for at in arrivals:
@@ -705,6 +788,16 @@ def waiting_call_leaves_only_a_frozen_node(client: Client) -> None:
         node.plan(3, lambda node=node: node.store.put("a", "1"))
         trial = client.run(node, step("sleep", 1), call, endpoints=2)
         assert trial.last.value and trial.last.at < 14
+
+
+def writes_avoid_a_node_until_its_disk_recovers(client: Client) -> None:
+    for call in (step("incr", "a"), step("insert", "b", "x")):
+        node = Node(items=ITEMS).outage("stuck", end=60, endpoint=0)
+        node.delays = {0: 0.001, 1: 0.05}
+        client.run(node, *[made for _ in range(30) for made in (step("sleep", 4), call)], endpoints=2)
+        assert sum(attempt.fault == "frozen" for attempt in node.attempts) <= 1
+        assert sum(attempt.fault is None for attempt in node.attempts) == 30
+        assert node.attempts[-1].endpoint == 0
 
 
 def slow_node_keeps_its_calls(client: Client) -> None:
@@ -1165,6 +1258,15 @@ def line_to_a_silent_store_is_empty_after_one_deadline(client: Client) -> None:
     assert trial.last.error == ("unknown" if trial.node.sent("transact", "pipeline") else "unavailable")
 
 
+def request_id_does_not_expire_in_line(client: Client) -> None:
+    """Rust's wall clock is real, so the nodes' clocks jump instead, and the answers to the calls ahead reveal that."""
+    node = Node(items=ITEMS)
+    node.plan(0.5, lambda: node.delays.update({0: 3}))
+    node.plan(3, lambda: setattr(node, "clock_offset", 700))
+    trial = client.run(node, step("sleep", 2), step("incr", "a"), beside=burst(step("items"), 100))
+    assert trial.last.value == 2 and len(node.sent("transact")) == 1, "the first copy has a fresh id"
+
+
 def long_line_to_a_healthy_store_fails_no_call(client: Client) -> None:
     # The first call loses its answer, and then stands in line again.
     blockers = burst(step("insert", "x", "x"), 400)
@@ -1175,10 +1277,60 @@ def long_line_to_a_healthy_store_fails_no_call(client: Client) -> None:
 
     # No call ends for longer than the deadline, but answers are arriving, or bodies are on their way.
     trickle = Raw(('[{"items": [],', *[1, " "] * 8, '"more": false, "nextStart": null}]'))
-    for answer, call in [(trickle, step("items")), (Late(4.5), step("insert", "x", "x" * (16 << 10)))]:
+    upload = step("insert", "x", "x" * (16 << 10))
+    for answer, call, last in [(trickle, step("items"), step("get", "a")), (Late(4.5), upload, upload)]:
         node = Node([answer] * 100, ITEMS)
-        trial = client.run(node, step("sleep", 1.1), step("get", "a"), beside=burst(call, 100), deadline=4)
+        trial = client.run(node, step("sleep", 1.1), last, beside=burst(call, 100), deadline=4)
         assert not any(outcomes[-1].error for outcomes in trial.outcomes) and trial.last.at > 5.4
+
+
+def concurrent_uploads_share_a_slow_link(client: Client) -> None:
+    for uplink, call, count in [
+        (10_000, step("set", "a", "x" * 9_000), 30),
+        (32_000, step("insert", "a", "x" * 60_000), 30),
+        (125_000, step("set", "a", "x" * 30_000), 110),
+    ]:
+        node = Node(items=ITEMS, jobs=[Job("first")])
+        node.uplink = uplink
+        small_calls = [step("take_jobs"), step("sleep", 10), step("extend"), step("get", "b")]
+        trial = client.run(node, *small_calls, beside=burst(call, count))
+        assert not any(outcome.error for outcomes in trial.outcomes for outcome in outcomes)
+        assert len(node.attempts) == count + 3, "no upload is sent twice"
+        assert trial.last.at < 15, "small calls do not wait for the uploads"
+
+        link_time = sum(len(attempt.request.body) for attempt in node.attempts) / uplink
+        assert max(outcomes[-1].at for outcomes in trial.outcomes) < 1.3 * link_time + 1
+
+
+def upload_window_follows_the_link(client: Client) -> None:
+    upload = step("set", "a", "x" * 30_000)
+
+    # The window doubles with each round trip, and keeps its size for the next burst.
+    node = Node()
+    node.delays[0] = 0.1
+    client.run(node, beside=[*burst(upload, 40), *burst(upload, 40, at=5)])
+    assert node.attempts[39].at < 1.35 and node.attempts[-1].at < 5.15
+
+    # If the link then becomes slow, each upload fails at most once.
+    node = Node()
+    node.delays[0] = 0.1
+    node.plan(4, lambda: setattr(node, "uplink", 20_000))
+    trial = client.run(node, beside=[*burst(upload, 40), *burst(upload, 40, at=5)])
+    assert not any(outcomes[-1].error for outcomes in trial.outcomes) and len(node.attempts) <= 120
+
+    # Uploads that are made one at a time do not show that the link can carry many.
+    node = Node()
+    node.uplink = 20_000
+    trial = client.run(node, *[upload] * 20, beside=burst(upload, 20, at=60))
+    assert not any(outcomes[-1].error for outcomes in trial.outcomes) and len(node.attempts) == 40
+
+
+def uploads_to_a_silent_store_end_after_one_deadline(client: Client) -> None:
+    trial = client.run(Node().outage("frozen"), beside=burst(step("insert", "a", "x" * (16 << 10)), 40), deadline=4)
+    # The deadline grows by 2 s for the size, and the uploads in flight count as progress for another 2 s.
+    assert max(outcomes[-1].at for outcomes in trial.outcomes) - 1 <= 8 + OVERRUN
+    assert trial.results.count("unknown") == len(trial.node.attempts) < 40
+    assert set(trial.results) == {"unavailable", "unknown"}
 
 
 def pipelines_have_a_bounded_size(client: Client) -> None:

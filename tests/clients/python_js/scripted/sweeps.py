@@ -158,6 +158,7 @@ def writes_with_a_token_follow_the_rules(client: Client) -> None:
     check_call(client, step("delete", "a", token="t1"), REPEATABLE, ..., depth=1)
     check_call(client, step("write", {"key": "a", "value": "x", "token": "t1"}), REPEATABLE, ..., depth=1)
     check_call(client, step("revoke", "users/"), REPEATABLE, None, depth=1)
+    check_call(client, step("revoke", subject="bob"), REPEATABLE, None, depth=1)
 
 
 def transactions_follow_the_rules(client: Client) -> None:
