@@ -30,6 +30,7 @@ python_under_wine() (
     python3 -m venv "$scratch/pip"
     "$scratch/pip/bin/pip" install --quiet --no-compile --platform win_amd64 --python-version 3.11 --only-binary :all: \
         --target "$home/Lib/site-packages" "$(grep '^httptools' tests/clients/python_js/requirements.txt)"
+    cp tests/clients/python_js/dump_stacks.py "$home/Lib/site-packages/sitecustomize.py"
 
     # Under Wine, Python does not start if its output is a file. So it gets a pipe. This `openssl` comes without a configuration.
     cat >"$python" <<END
@@ -41,6 +42,8 @@ END
     chmod +x "$python"
 
     start_wine
+    TROUPE_TEST_DUMP_AT=0 "$python" -c 'import time; time.sleep(5)' | grep -F 'most recent call first' \
+        || fail "a suite that times out under Wine would not print its stacks"
     add_python_suites "$python"
     python3 -B tests/clients/python_js/cluster.py "$programs/troupe" "${suites[@]}"
 )

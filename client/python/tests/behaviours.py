@@ -56,6 +56,8 @@ class Driver:
         for message in map(json.loads, self._stories.stdout):
             if "steps" in message:
                 asyncio.run_coroutine_threadsafe(self._perform_all(message["steps"]), loop)
+            elif "dump_stacks" in message:
+                dump_stacks(loop)
             else:
                 self._questions.pop(message["answer"]).set_result(message)
         return self._stories.wait()
@@ -196,6 +198,19 @@ class Driver:
         details = ("code", "status", "request_id", "retry_after", "failed")
         fields = {name: self._encode(getattr(error, name, None)) for name in details}
         return {"name": type(error).__name__, "message": str(error), "cause": type(error.__cause__).__name__, **fields}
+
+
+def dump_stacks(loop: asyncio.AbstractEventLoop) -> None:
+    """Prints where each thread and each task waits. `faulthandler` would stop after 100 threads."""
+    for thread, frame in sys._current_frames().items():
+        print(f"Thread {thread}:\n{''.join(traceback.format_stack(frame))}", file=sys.stderr)
+    for task in asyncio.all_tasks(loop):
+        print(f"{task.get_name()}:", file=sys.stderr)
+        awaited: Any = task.get_coro()
+        while waiting := getattr(awaited, "cr_frame", None):
+            traceback.print_stack(waiting, limit=1)
+            awaited = awaited.cr_await
+    sys.stderr.flush()
 
 
 def class_named(name: str) -> Any:

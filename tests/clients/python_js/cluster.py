@@ -29,6 +29,8 @@ BUCKET = "clients"
 START_SECONDS_MAX = 180
 # It only ends a suite that hangs. A busy machine needs more than ten minutes.
 SUITE_SECONDS_MAX = 1800
+# How long before that limit dump_stacks.py prints a suite's stacks.
+DUMP_LEAD_SECONDS = 30
 CORS = [{"AllowedOrigin": ["*"], "AllowedMethod": ["GET", "PUT", "DELETE", "POST"], "AllowedHeader": ["*"]}]
 
 
@@ -128,6 +130,7 @@ def run_suite(index: int, command: str, cluster: Cluster, meetings: list[Meeting
         "AWS_SECRET_ACCESS_KEY": cluster.key[1],
         "AWS_SESSION_TOKEN": "",
         "TROUPE_TEST_CONTROL": f"http://127.0.0.1:{control}",
+        "TROUPE_TEST_DUMP_AT": str(time.time() + SUITE_SECONDS_MAX - DUMP_LEAD_SECONDS),
     }
     with tempfile.TemporaryFile("w+") as output:
         suite = subprocess.Popen(

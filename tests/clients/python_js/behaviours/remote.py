@@ -4,6 +4,7 @@ This program and the driver exchange lines of JSON on the standard streams.
 
     to the driver     {"steps": [STEP, …]}                     begin these in one turn of the event loop
                       {"answer": N, "value" or "error": …}     a function has returned, or has failed with this text
+                      {"dump_stacks": true}                    a call has timed out. Only Python's driver gets this
     from the driver   {"step": N, "value" or "error": …}       a step has ended. An error has the fields of `K2VError`
                       {"function": N, "argument": …}           call this function
                       the same with "question": N              and answer with its result
@@ -87,7 +88,11 @@ class Method:
 
 class Call(Future):
     def result(self):
-        return super().result(CALL_SECONDS_MAX)
+        try:
+            return super().result(CALL_SECONDS_MAX)
+        except TimeoutError:
+            DRIVER.request_stacks()
+            raise
 
 
 class Driver:
@@ -121,6 +126,10 @@ class Driver:
             finally:
                 self._turn = None
             self._send({"steps": steps})
+
+    def request_stacks(self) -> None:
+        if sys.argv[1] in ("blocking", "asyncio"):
+            self._send({"dump_stacks": True})
 
     def _send(self, message: dict) -> None:
         with self._sending:
