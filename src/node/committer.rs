@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use troupe_base::blocking;
 use troupe_base::limits::{ADDRESS_SPACE_PARTS, JOURNAL_BYTES_MAX};
+use troupe_base::platform::IS_PORTABLE;
 use troupe_config as config;
 use troupe_config::{Bytes, StoreConfig};
 use troupe_gateway::watchdog::Beats;
@@ -20,6 +21,9 @@ use troupe_store::committer::actor::{CommitterActor, Drain, OnBroken};
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::lmdb::OpenError;
 use troupe_store::{CommitError, Epoch};
+
+/// The address space of a process on macOS.
+const MACOS_ADDRESS_SPACE_BYTES: u64 = 1 << 47;
 
 /// The open store, and the threads that write to it.
 pub(super) struct Committer {
@@ -122,10 +126,8 @@ pub(super) async fn open_store(
 
 /// The configured map size, reduced if the address space cannot hold it.
 fn fitting_map_bytes(configured: u64) -> u64 {
-    // No system call returns the width of addresses (39 bits on many ARM kernels), but the stack
-    // lies at their upper end.
     let stack = std::ptr::from_ref(&configured).addr() as u64;
-    let of_kernel = stack.checked_next_power_of_two().unwrap_or(u64::MAX);
+    let of_kernel = kernel_address_space_bytes(stack, IS_PORTABLE);
     let space = of_kernel.min(getrlimit(Resource::As).current.unwrap_or(u64::MAX));
     if configured < space {
         return configured;
@@ -139,6 +141,19 @@ fn fitting_map_bytes(configured: u64) -> u64 {
         Bytes(fitting)
     );
     fitting
+}
+
+/// Estimates the address space that the kernel gives to a process whose stack is at the address
+/// `stack`.
+///
+/// No system call returns the width of addresses, which is 39 bits on many ARM kernels of Linux.
+/// But Linux puts the stack at the upper end of the address space. macOS always has 47 bits, and on
+/// Apple silicon it puts the stack at about 6 GB.
+fn kernel_address_space_bytes(stack: u64, is_portable: bool) -> u64 {
+    if is_portable {
+        return MACOS_ADDRESS_SPACE_BYTES;
+    }
+    stack.checked_next_power_of_two().unwrap_or(u64::MAX)
 }
 
 fn in_background(
@@ -167,4 +182,22 @@ pub(super) async fn stop_and_join(arbiters: Vec<Arbiter>) {
         }
     });
     let _ = joined.await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stack_shows_the_size_of_the_address_space_only_on_linux() {
+        let of_linux = |stack| kernel_address_space_bytes(stack, false);
+        assert_eq!(of_linux(0x7f_f5c3_1000), 512 << 30);
+        assert_eq!(of_linux(0x7ffd_4a10_2000), 128 << 40);
+
+        let on_apple_silicon = 0x1_6fdf_f000;
+        assert_eq!(
+            kernel_address_space_bytes(on_apple_silicon, true),
+            128 << 40
+        );
+    }
 }
