@@ -25,6 +25,7 @@ storage:
 # Further settings, as variables of the container, such as TROUPE_BACKUP__REPOSITORY.
 env: []
 # Further volumes of the pod and their mounts, such as a TLS certificate or a folder for backups.
+# A node reloads a renewed certificate by itself, unless the mount has a `subPath`: see docs/how-to/containers.md.
 extraVolumes: []
 extraVolumeMounts: []
 

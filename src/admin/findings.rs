@@ -450,7 +450,7 @@ fn of_expiry(status: &NodeStatus, snapshot: &ControlSnapshot, now: WallMs) -> Ve
             _ => (FindingKind::CertificateExpires, format!("expires at {at}")),
         };
         let text = format!(
-            "the certificate in `{port}.tls_cert_file` {state}: renew it and send the node SIGHUP"
+            "the certificate in `{port}.tls_cert_file` {state}: renew it, and the node reloads the file"
         );
         findings.push(kind.found(text).about(format!("{port} {at}")));
     }

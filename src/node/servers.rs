@@ -27,6 +27,9 @@ const OPEN_AFTER: Duration = Duration::from_secs(5);
 /// The same for a node without a layout. It may be new, and then has nothing to wait for.
 const OPEN_EMPTY_AFTER: Duration = Duration::from_secs(1);
 
+/// The interval at which a certificate file is compared with the certificate in use.
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The interval between readiness checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -241,8 +244,13 @@ impl Certificates {
         })
     }
 
-    /// Reloads the certificates on each signal. Open connections are not affected.
+    /// Reloads a certificate when its file changes, and all certificates on each signal. Open
+    /// connections are not affected.
     pub async fn follow(self, mut signal: Signal) {
+        for certificate in self.k2v.iter().chain(&self.admin) {
+            actix_rt::spawn(reload_on_change(Arc::clone(certificate)));
+        }
+
         while signal.recv().await.is_some() {
             let certificates = self.clone();
             if let Err(error) = blocking::run(move || certificates.reload()).await {
@@ -263,6 +271,40 @@ impl Certificates {
                     certificate.path().display()
                 ),
                 Err(error) => log::error!("SIGHUP: the previous certificate stays in use: {error}"),
+            }
+        }
+    }
+}
+
+/// Reloads `certificate` whenever its file differs from the certificate in use.
+///
+/// The file's content is polled, because that also detects a replaced symbolic link, which is how
+/// Kubernetes updates a Secret. A failed reload is repeated at each check, because the key may be
+/// replaced later than the certificate, and a certificate may not be valid yet.
+async fn reload_on_change(certificate: Arc<Certificate>) {
+    let path = certificate.path().display();
+    let mut logged_error = None;
+    loop {
+        tokio::time::sleep(CERTIFICATE_CHECK_INTERVAL).await;
+        let checked = Arc::clone(&certificate);
+        let reload = move || checked.has_changed().then(|| checked.reload());
+        // If no thread can be started, this check is skipped.
+        let Ok(outcome) = blocking::run(reload).await else {
+            continue;
+        };
+
+        match outcome {
+            None => logged_error = None,
+            Some(Ok(())) => {
+                log::info!("{path} has changed, and new connections use the new certificate");
+                logged_error = None;
+            }
+            Some(Err(error)) => {
+                let error = error.to_string();
+                if logged_error.as_ref() != Some(&error) {
+                    log::warn!("{path} has changed, but cannot be used yet: {error}");
+                }
+                logged_error = Some(error);
             }
         }
     }

@@ -6,13 +6,15 @@ use k2v_client::K2vClient;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::kx_group;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::symlink;
 use std::sync::Arc;
 use troupe_harness::tls::{Signed, Tls, call, client_config, connect};
 use troupe_harness::{
     BUCKET, Client, Config, Connection, Home, KEY, Node, PROVISIONED, Request, Response, bystander,
-    check_error, flood, free_address, wait_until,
+    check_error, flood, free_address, wait_for_text, wait_until,
 };
 
 fn get(connection: &mut Tls, path: &str) -> Response {
@@ -168,6 +170,46 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
     );
     get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
     get(&mut open, "/livez").expect(200);
+}
+
+#[test]
+fn a_changed_certificate_is_used_without_a_signal_as_soon_as_its_key_is_there() {
+    let first = Signed::new();
+    let secure = Secure::start(&first, "");
+    let home = secure.node.home.path();
+    let wait_until_used = |signed: &Signed| {
+        for port in [secure.k2v, secure.admin] {
+            wait_until("the port uses the certificate", || {
+                connect(port, signed)
+                    .map(drop)
+                    .map_err(|_| secure.node.log())
+            });
+        }
+    };
+    let install = |name: &str| {
+        let signed = Signed::new();
+        fs::create_dir(home.join(name)).unwrap();
+        signed.install(&home.join(name));
+        signed
+    };
+    let link = |name: &str, target: &str| {
+        symlink(target, home.join("link")).unwrap();
+        fs::rename(home.join("link"), home.join(name)).unwrap();
+    };
+    let second = install("second");
+    let third = install("third");
+    link("data", "second");
+
+    // The certificate is replaced before its key.
+    link("cert.pem", "data/cert.pem");
+    wait_for_text("has changed, but cannot be used yet", || secure.node.log());
+    wait_until_used(&first);
+    link("key.pem", "data/key.pem");
+    wait_until_used(&second);
+
+    // Kubernetes replaces only the link to the directory, and the files may be older than that.
+    link("data", "third");
+    wait_until_used(&third);
 }
 
 #[test]

@@ -53,39 +53,47 @@ pub enum CertificateError {
 /// The certificate of a listener and its key.
 pub struct Certificate {
     files: TlsFiles,
-    config: ArcSwap<ServerConfig>,
-    expires: ArcSwap<Option<WallMs>>,
+    loaded: ArcSwap<Loaded>,
+}
+
+/// The certificate chain that was read from the files, and the handshake settings that use it.
+struct Loaded {
+    chain: Vec<CertificateDer<'static>>,
+    config: Arc<ServerConfig>,
 }
 
 impl Certificate {
     /// Reads both files. A certificate outside its validity is logged and still used: it serves the
     /// clients that do not verify it, whereas a node that refuses to start serves none.
     pub fn read(files: &TlsFiles) -> Result<Arc<Certificate>, CertificateError> {
-        let (config, dates, expires) = server_config(files)?;
+        let (loaded, dates) = server_config(files)?;
         if let Err(error) = dates {
             log::error!("{error}: clients will refuse it");
         }
-        let config = ArcSwap::from(config);
         Ok(Arc::new(Certificate {
             files: files.clone(),
-            config,
-            expires: ArcSwap::from_pointee(expires),
+            loaded: ArcSwap::from_pointee(loaded),
         }))
     }
 
     /// Reloads both files for new connections. If they cannot be used, the current certificate
     /// stays.
     pub fn reload(&self) -> Result<(), CertificateError> {
-        let (config, dates, expires) = server_config(&self.files)?;
+        let (loaded, dates) = server_config(&self.files)?;
         dates?;
-        self.config.store(config);
-        self.expires.store(Arc::new(expires));
+        self.loaded.store(Arc::new(loaded));
         Ok(())
+    }
+
+    /// Reads the certificate file, and returns whether it is unreadable or differs from the chain in
+    /// use. The key file is not compared, because a new key is useless without a new certificate.
+    pub fn has_changed(&self) -> bool {
+        !read_chain(&self.files.cert).is_ok_and(|chain| chain == self.loaded.load().chain)
     }
 
     /// When the first certificate of the chain in use expires; `None` if no date can be read.
     pub fn expires(&self) -> Option<WallMs> {
-        **self.expires.load()
+        self.loaded.load().chain.iter().filter_map(expiry_of).min()
     }
 
     pub fn path(&self) -> &Path {
@@ -94,7 +102,7 @@ impl Certificate {
 
     /// The handshake of a connection. All of its work is done by the thread that polls it.
     pub(super) fn accept(&self, io: TcpStream) -> Accept<TcpStream> {
-        let acceptor = TlsAcceptor::from(self.config.load_full());
+        let acceptor = TlsAcceptor::from(Arc::clone(&self.loaded.load().config));
         let limit = |session: &mut rustls::ServerConnection| {
             session.set_buffer_limit(Some(TLS_WRITE_BYTES_MAX));
         };
@@ -104,22 +112,24 @@ impl Certificate {
 
 type IsValidNow = Result<(), CertificateError>;
 
-fn server_config(
-    files: &TlsFiles,
-) -> Result<(Arc<ServerConfig>, IsValidNow, Option<WallMs>), CertificateError> {
+fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let unusable = |source| CertificateError::Certificate {
-        path: files.cert.clone(),
+        path: path.to_owned(),
         source,
     };
-    let chain = CertificateDer::pem_file_iter(&files.cert).map_err(unusable)?;
+    let chain = CertificateDer::pem_file_iter(path).map_err(unusable)?;
     let chain = chain.collect::<Result<Vec<_>, _>>().map_err(unusable)?;
     if chain.is_empty() {
         return Err(unusable(pem::Error::NoItemsFound));
     }
+    Ok(chain)
+}
+
+fn server_config(files: &TlsFiles) -> Result<(Loaded, IsValidNow), CertificateError> {
+    let chain = read_chain(&files.cert)?;
     let dates = chain
         .iter()
         .try_for_each(|certificate| check_dates(&files.cert, certificate));
-    let expires = chain.iter().filter_map(expiry_of).min();
 
     let text = Secret::read_file(&files.key, files.is_open_key_allowed).map_err(|source| {
         CertificateError::KeyFile {
@@ -150,10 +160,11 @@ fn server_config(
         .map_err(pair)?;
     let mut config = builder
         .with_no_client_auth()
-        .with_single_cert(chain, key)
+        .with_single_cert(chain.clone(), key)
         .map_err(pair)?;
     config.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
-    Ok((Arc::new(config), dates, expires))
+    let config = Arc::new(config);
+    Ok((Loaded { chain, config }, dates))
 }
 
 fn expiry_of(certificate: &CertificateDer<'_>) -> Option<WallMs> {
