@@ -1,4 +1,4 @@
-//! Monitors whether this node's disk accepts writes, for peers and operators.
+//! Monitors whether this node's disk accepts writes, for peers, operators and the probes of clients.
 
 use super::committer::Committer;
 use actix::Addr;
@@ -35,6 +35,10 @@ pub(super) struct Disk(Progress<DiskState>);
 impl Disk {
     pub(super) fn state(&self) -> DiskState {
         self.0.get()
+    }
+
+    pub(super) fn is_stuck(&self) -> bool {
+        self.state() == DiskState::Stuck
     }
 
     /// Awaits `work`, and marks the disk as stuck while it takes too long. No other check runs

@@ -539,6 +539,47 @@ fn a_small_write_pays_for_the_values_that_it_rewrites() {
 }
 
 #[test]
+fn after_the_take_of_a_large_job_only_requests_that_may_rewrite_values_wait() {
+    let node = Node::dev();
+    let master = node.client();
+    let ann = delegate(&master, &json!({ "prefix": ANN, "bytesPerSecond": 4000 }));
+    let jobs = "u/ann/jobs";
+    let post = |call, body: Value| {
+        let request = master.request("POST", Some(jobs), &[(call, "")]);
+        request.with_body(body.to_string())
+    };
+    let transact = |operation: Value| post("transact", json!({ "ops": [operation] }));
+    let take = post("take", json!({ "lease": 9000 }));
+    let mut rewriting = rewriting_requests(&master, OWN);
+    rewriting.push(("a take", take.clone()));
+    let enqueue = json!({ "sk": "job", "enqueue": "AAAA".repeat(300_000) });
+    master.call(transact(enqueue)).expect(200);
+
+    // The take rewrites the bytes of 225 seconds.
+    let taken = ann.call(take).expect(200).json();
+    let job = &taken["items"][0]["sk"];
+    // A 429 for an exhausted reserve asks for a wait of a second.
+    for (name, request) in rewriting {
+        wait_until(name, || {
+            let answer = ann.call(request.clone());
+            let text = answer.text();
+            assert!(text.contains("SlowDown"), "{name}: {answer}");
+            let is_short = ["in 1 s", "in 2 s"].iter().any(|wait| text.contains(wait));
+            if is_short {
+                Err(answer.to_string())
+            } else {
+                Ok(())
+            }
+        });
+    }
+
+    let ack = transact(json!({ "sk": job, "delete": true }));
+    wait_for_status("the job is acknowledged", 200, || ann.call(ack.clone()));
+    ann.put(OWN, "refused", None, "x").expect(429);
+    ann.put(OWN, "refused", None, [0; 5000]).expect(429);
+}
+
+#[test]
 fn touches_that_were_admitted_together_are_all_answered_and_all_paid() {
     let node = Node::dev();
     let master = node.client();
@@ -551,7 +592,7 @@ fn touches_that_were_admitted_together_are_all_answered_and_all_paid() {
     assert_eq!(answer.text().matches("results").count(), 5);
 
     // Each has rewritten the bytes of 180 seconds.
-    let refused = probe(&ann, OWN).expect(429);
+    let refused = ann.put(OWN, "sk", None, "x").expect(429);
     let seconds: u64 = refused.header("retry-after").unwrap().parse().unwrap();
     assert!(seconds > 4 * 180, "{seconds}");
 }

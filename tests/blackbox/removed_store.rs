@@ -42,6 +42,8 @@ fn check_read_only(client: &Client) {
 
     assert!(client.read("pk", "before").holds(&[Some("value")]));
     client.get("pk", "rejected").expect(404);
+    // Although the node is not ready, it passes the clients' probe.
+    client.search(&json!([])).expect(200);
 }
 
 fn wait_until_writable(node: &Node) {

@@ -1,9 +1,13 @@
-//! A node whose disk hangs is not ready, and everything that reports on it keeps answering.
+//! A node whose disk hangs is not ready and fails the clients' probe, and everything that reports
+//! on it keeps answering.
 
 use crate::health::wait_until_ready;
+use serde_json::json;
 use std::path::PathBuf;
 use std::process::Command;
-use troupe_harness::{Cluster, Home, wait_for_text, wait_until};
+use troupe_harness::{
+    Cluster, Connection, Home, check_error, wait_for_status, wait_for_text, wait_until,
+};
 
 /// Compiles C code for `LD_PRELOAD`.
 pub(crate) fn shared_library(tools: &Home, code: &str) -> PathBuf {
@@ -85,9 +89,21 @@ fn a_node_whose_disk_hangs_reports_that_and_is_not_ready_until_the_disk_goes_on(
                 .contains("disk")
         );
     }
+    // The clients' probe fails only at that node, whatever the signature is. Reads are still served.
+    let client = cluster.client(2);
+    let refusal = check_error(&client.search(&json!([])), 503, "ServiceUnavailable");
+    assert!(refusal.contains("disk"), "{refusal}");
+    let unsigned = client.request("POST", None, &[("search", "")]);
+    let mut connection = Connection::sending(client.addr, &unsigned.with_body("[]"));
+    connection.receive().unwrap().expect(503);
+    wait_for_status("a read is served", 200, || {
+        client.search(&json!([{ "partitionKey": "other" }]))
+    });
+    cluster.client(0).search(&json!([])).expect(200);
     wait_for_text("critical, disk_stuck", || cluster.node(2).log());
     wait_until_ready(&cluster, 0);
 
     std::fs::remove_file(sign).unwrap();
     wait_until_ready(&cluster, 2);
+    client.search(&json!([])).expect(200);
 }

@@ -211,6 +211,8 @@ pub enum ApiError {
         "this node has not heard from a majority of the cluster's nodes lately, or has no role: nothing was done, ask another node"
     )]
     CutOff,
+    #[error("this node's disk has completed no write for seconds: ask another node")]
+    DiskStuck,
     #[error("the bucket is being deleted and takes no writes: nothing was stored")]
     BucketClosing,
     /// The bucket was closed between the last check and the commit.
@@ -363,6 +365,7 @@ impl ApiError {
             E::BucketClosing => (StatusCode::CONFLICT, "OperationAborted"),
             E::Read(error) => read_status(error),
             E::CutOff
+            | E::DiskStuck
             | E::BucketClosedMeanwhile
             | E::BodiesBusy
             | E::UnprovenBodiesBusy
@@ -396,6 +399,7 @@ impl ApiError {
                 self,
                 E::Read(_)
                     | E::CutOff
+                    | E::DiskStuck
                     | E::BodiesBusy
                     | E::UnprovenBodiesBusy
                     | E::ShareUsedUp

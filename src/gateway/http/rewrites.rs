@@ -3,10 +3,14 @@
 //! A `touch` of a hundred bytes writes its item's values to every replica's disk, and sends them to
 //! every watch. So does a job that moves, and a write that leaves siblings. Only the replica that
 //! makes the write knows their size, so they are charged afterwards.
+//!
+//! Small requests pass during a debt of bytes. Once a caller has rewritten too much that way, its
+//! writes that may rewrite values are refused. Its other small requests, such as the deletion of a
+//! finished job, still pass.
 
 use super::grant::Grant;
 use crate::call::{Access, Call};
-use crate::rate::{Allowance, Measure, RateLimiter, Usage};
+use crate::rate::{Allowance, Measure, RateExceeded, RateLimiter, Usage};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,21 +24,36 @@ use troupe_shard::WrittenVersion;
 pub(crate) struct RewriteMeter {
     rates: Arc<RateLimiter>,
     allowance: Allowance,
+    /// Whether the request was allowed to rewrite values when it was admitted.
+    admission: Result<(), RateExceeded>,
     bytes: Cell<u64>,
 }
 
 impl RewriteMeter {
-    /// `None` for a read, and for a caller without a rate of bytes.
-    pub(super) fn of(rates: &Arc<RateLimiter>, grant: &Grant, call: Call) -> Option<Rc<Self>> {
+    /// Returns the meter for a request with a body of `body_bytes`, which must not have been
+    /// charged yet. Returns `None` for a read, and for a caller without a rate of bytes.
+    pub(super) fn of(
+        rates: &Arc<RateLimiter>,
+        grant: &Grant,
+        call: Call,
+        body_bytes: Option<u64>,
+    ) -> Option<Rc<Self>> {
         let allowance = grant.allowance();
         let has_rate = allowance.rates(Measure::Bytes).next().is_some();
         (has_rate && call.access() == Access::Write).then(|| {
             Rc::new(RewriteMeter {
                 rates: Arc::clone(rates),
                 allowance,
+                admission: rates.check_rewrite(&allowance, body_bytes.unwrap_or(0)),
                 bytes: Cell::new(0),
             })
         })
+    }
+
+    /// Returns an error if the request has to wait before it may rewrite stored values. Every write
+    /// that may rewrite values must call this before it has any effect.
+    pub(super) fn check(&self) -> Result<(), RateExceeded> {
+        self.admission
     }
 
     pub(super) fn count<'v>(&self, written: impl IntoIterator<Item = &'v WrittenVersion>) {

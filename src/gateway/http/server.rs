@@ -32,6 +32,8 @@ pub struct K2vParts {
     pub replicas: Replicas,
     /// Buckets, keys, permissions, layout.
     pub control: Control,
+    /// Returns whether this node's disk has completed no write for seconds.
+    pub is_disk_stuck: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The limit of connections.
     pub capacity: Arc<Capacity>,
     /// The watchdog's heartbeats.
@@ -132,6 +134,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
             requests: budgets.requests,
         },
         leaving: leaving.clone(),
+        is_disk_stuck: parts.is_disk_stuck,
         rates: Arc::new(RateLimiter::new()),
         log: RequestLog {
             metrics: parts.metrics,

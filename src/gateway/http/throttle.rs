@@ -152,7 +152,8 @@ impl Drop for MeteredBody<'_, '_> {
     }
 }
 
-/// Charges the body of a response. `request_bytes` include those that the request has rewritten.
+/// Charges the body of a response, unless it is a 429. `request_bytes` include those that the
+/// request has rewritten.
 pub(super) fn send(
     rates: &Arc<RateLimiter>,
     grant: &Grant,
@@ -161,6 +162,10 @@ pub(super) fn send(
     request_bytes: u64,
     response: HttpResponse,
 ) -> HttpResponse {
+    if response.status() == StatusCode::TOO_MANY_REQUESTS {
+        return response;
+    }
+
     // The outcome of a large write does not wait for the debt that this write has made.
     let usage = |bytes| {
         if bytes <= request_bytes {

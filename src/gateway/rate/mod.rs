@@ -50,6 +50,17 @@ impl RateLimiter {
         Ok(())
     }
 
+    /// Checks whether a request with a body of `bytes`, which has not been charged yet, may rewrite
+    /// stored values. Charges nothing.
+    pub(crate) fn check_rewrite(
+        &self,
+        allowance: &Allowance,
+        bytes: u64,
+    ) -> Result<(), RateExceeded> {
+        self.core()
+            .check_rewrite(monotonic_now() - self.started, allowance, bytes)
+    }
+
     fn core(&self) -> MutexGuard<'_, RateCore> {
         lock(&self.core)
     }

@@ -208,9 +208,9 @@ impl Gateway {
         let control = self.serving_snapshot()?;
         let length = BodyLength::Read(trail.body_bytes);
         let (routed, grant) = self.authorise(routed, length, requester, &control)?;
+        trail.rewrites = RewriteMeter::of(&self.rates, &grant, routed.call, length.bytes());
         throttle::admit(&self.rates, &grant, routed.call, length.bytes())?;
         trail.grant = Some(grant.clone());
-        trail.rewrites = RewriteMeter::of(&self.rates, &grant, routed.call);
 
         let admitted = Admitted {
             is_entry: true,

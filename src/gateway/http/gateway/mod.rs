@@ -71,6 +71,9 @@ use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 /// the one to its request.
 const ECHO_HEADER: HeaderName = HeaderName::from_static("x-troupe-echo");
 
+/// The body of a client's probe. No other valid body of a ReadBatch has this length.
+const PROBE_BODY: &str = "[]";
+
 /// What a worker needs to serve requests.
 #[derive(Clone)]
 pub(crate) struct Gateway {
@@ -78,6 +81,8 @@ pub(crate) struct Gateway {
     pub(crate) service: Service,
     /// Once it has begun, answers ask their clients to close the connection.
     pub(crate) leaving: Stop,
+    /// Returns whether this node's disk has completed no write for seconds.
+    pub(crate) is_disk_stuck: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The debts of callers that have rates.
     pub(crate) rates: Arc<RateLimiter>,
     /// Where its requests are counted and logged.
@@ -229,6 +234,7 @@ impl Gateway {
         // it.
         let routed = Routed::parse(&head);
         trail.call = routed.as_ref().ok().map(|routed| routed.call);
+        self.check_probe(trail.call, body.announced())?;
 
         let (signed, early_body) = match self.authenticate(&head, &control)? {
             Authentication::Proven(signed) => (signed, None),
@@ -259,6 +265,7 @@ impl Gateway {
         };
         let (routed, mut grant) = self.authorise(routed, length, requester, &control)?;
         let call = routed.call;
+        trail.rewrites = RewriteMeter::of(&self.rates, &grant, call, length.bytes());
         throttle::admit(&self.rates, &grant, call, length.bytes())?;
         let mut unpaid = (call == Call::Pipeline)
             .then(|| Box::new(UnpaidPipeline::new(&self.rates, &grant, length.bytes())));
@@ -318,7 +325,6 @@ impl Gateway {
         trail.is_poll = call.is_poll();
         trail.grant = Some(grant.clone());
         trail.body_bytes = body.len() as u64;
-        trail.rewrites = RewriteMeter::of(&self.rates, &grant, call);
 
         let admitted = Admitted {
             is_body_open: signed.url_expires_s.is_some() && !is_body_signed,
@@ -427,6 +433,19 @@ impl Gateway {
                 .body(self.item_limits.clone()))
         };
         (request.path() == item_limits::PATH && request.method() == Method::GET).then(limits)
+    }
+
+    /// Refuses a client's probe while this node's disk hangs, so that the client moves to another
+    /// node. The probe is a ReadBatch without queries, which Garage answers too.
+    ///
+    /// This check precedes those of the signature, the permission and the rates, because clients
+    /// take any other refusal as proof that the node works.
+    fn check_probe(&self, call: Option<Call>, body_bytes: Option<u64>) -> Result<(), ApiError> {
+        let is_probe = call == Some(Call::ReadBatch) && body_bytes == Some(PROBE_BODY.len() as u64);
+        if is_probe && (self.is_disk_stuck)() {
+            return Err(ApiError::DiskStuck);
+        }
+        Ok(())
     }
 
     /// The newest control snapshot, unless this node is cut off from the control plane.

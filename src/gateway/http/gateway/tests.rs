@@ -32,6 +32,7 @@ use troupe_quorum::message::transaction::OperationResult;
 
 pub(crate) fn gateway_of(scene: &Scene) -> Rc<Gateway> {
     Rc::new(Gateway {
+        is_disk_stuck: Arc::new(|| false),
         service: scene.service.clone(),
         leaving: Stop::default(),
         rates: Arc::new(RateLimiter::new()),

@@ -64,7 +64,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let grant = request.grant.clone();
     let layout = request.control.layout.clone();
     let wants_tokens = request.query.has_tokens;
-    let rewrites = request.rewrites.cloned();
+    let rewrites = request.admit_rewrites()?;
     let is_metered = rewrites.is_some();
     Outcome::later(async move {
         let admitted = replicas.admit(&parts).await?;

@@ -185,6 +185,15 @@ impl Admitted<'_> {
         Ok(())
     }
 
+    /// Returns the meter for a write that may rewrite stored values, or a 429 if the caller has to
+    /// wait before such a write. Returns `None` if the caller has no rate of bytes.
+    pub(super) fn admit_rewrites(&self) -> Result<Option<Rc<RewriteMeter>>, ApiError> {
+        if let Some(rewrites) = self.rewrites {
+            rewrites.check()?;
+        }
+        Ok(self.rewrites.cloned())
+    }
+
     /// Parses a body that may be large.
     pub(super) async fn parse<T: Send + 'static>(
         &self,
@@ -310,7 +319,7 @@ impl Service {
             value,
         }]);
         let caller = LimitedCaller::of(&request.grant, &self.control);
-        let rewrites = request.rewrites.cloned();
+        let rewrites = request.admit_rewrites()?;
 
         Outcome::later(async move {
             let room =

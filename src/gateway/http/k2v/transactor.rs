@@ -45,6 +45,12 @@ impl Transactor {
         &self,
         transaction: &mut Arc<Transaction>,
     ) -> Result<(Vec<OperationResult>, Option<Share>), ApiError> {
+        if let Some(rewrites) = &self.rewrites
+            && may_rewrite(transaction)
+        {
+            rewrites.check()?;
+        }
+
         loop {
             let reserved = transaction.answer_bytes_max;
             let share = if reserved > UNCOUNTED_BYTES_MAX {

@@ -18,7 +18,7 @@ pub(crate) enum Measure {
     /// `Bytes` too.
     Reserve,
     /// The bytes that an account rewrites while it is in debt. They count as `Bytes` too. They have
-    /// the reserve's rate, and close it to requests but not to the answers of admitted calls.
+    /// the reserve's rate, and close the reserve only to writes that may rewrite stored values.
     Rewrites,
 }
 
@@ -268,14 +268,8 @@ impl RateCore {
             && allowance.is_small(bytes)
         {
             reserved = bytes.max(SMALL_BYTES_MIN);
-            let for_rewrites = calls.and_then(|_| wait(Measure::Rewrites, 0, Some(0)));
-            let for_reserve = wait(Measure::Reserve, reserved, Some(0))
-                .into_iter()
-                .chain(for_rewrites)
-                .map(|reserve| reserve.wait)
-                .max();
-            for_bytes = for_reserve.map(|wait| RateExceeded {
-                wait: wait.min(exceeded.wait),
+            for_bytes = wait(Measure::Reserve, reserved, Some(0)).map(|reserve| RateExceeded {
+                wait: reserve.wait.min(exceeded.wait),
                 ..exceeded
             });
         }
@@ -295,6 +289,25 @@ impl RateCore {
 
         let call = calls.map_or((Measure::Requests, 0), |measure| (measure, 1));
         Ok([call, (Measure::Bytes, bytes), (Measure::Reserve, reserved)])
+    }
+
+    /// Checks whether a request with a body of `bytes` may rewrite stored values. It may not if it
+    /// needs the reserve, and earlier rewrites have exceeded the reserve's rate. Call this before
+    /// the request is charged, because otherwise its own body counts as a debt.
+    pub(super) fn check_rewrite(
+        &mut self,
+        now: Duration,
+        allowance: &Allowance,
+        bytes: u64,
+    ) -> Result<(), RateExceeded> {
+        let mut wait = |measure, bytes| self.longest_wait(now, allowance, measure, bytes, Some(0));
+        match (wait(Measure::Bytes, bytes), wait(Measure::Rewrites, 0)) {
+            (Some(exceeded), Some(rewrites)) => Err(RateExceeded {
+                wait: rewrites.wait.min(exceeded.wait),
+                ..exceeded
+            }),
+            (None, _) | (_, None) => Ok(()),
+        }
     }
 
     /// The wait for debts similar to `bytes`, and, unless `headroom` is `None`, for the account's

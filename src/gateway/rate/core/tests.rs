@@ -94,13 +94,20 @@ fn polls_have_twice_the_rates_and_debts_of_their_own() {
     }
 }
 
+/// Like [`send`], for a request that may rewrite stored values.
+fn send_rewrite(core: &mut RateCore, ms: u64, caller: &Allowance, bytes: u64) -> Result<(), u64> {
+    let admission = core.check_rewrite(Duration::from_millis(ms), caller, bytes);
+    send(core, ms, caller, bytes)?;
+    admission.map_err(|exceeded| exceeded.retry_after_s())
+}
+
 /// A caller sends `together` writes of 100 bytes whenever it may, each of which rewrites `bytes`.
 /// Returns the milliseconds at which they ran.
 fn flood(writer: &Allowance, together: usize, bytes: u64, seconds: u64) -> Vec<u64> {
     let core = &mut RateCore::default();
     let mut writes = Vec::new();
     for ms in (0..seconds * 1000).step_by(100) {
-        let admitted = (0..together).take_while(|_| send(core, ms, writer, 100).is_ok());
+        let admitted = (0..together).take_while(|_| send_rewrite(core, ms, writer, 100).is_ok());
         for _ in 0..admitted.count() {
             let now = Duration::from_millis(ms);
             core.admit(now, writer, Usage::Rewritten(bytes)).unwrap();
@@ -135,16 +142,23 @@ fn small_writes_that_rewrite_much_stay_within_the_rate_also_in_bursts() {
 }
 
 #[test]
-fn a_rewrite_during_a_debt_holds_up_small_requests_but_no_small_answer() {
+fn a_rewrite_during_a_debt_holds_up_only_further_rewrites() {
     let core = &mut RateCore::default();
     let bob = caller(1, (0, 0), (0, 100_000));
     let rewritten = Usage::Rewritten(1_000_000);
     core.admit(Duration::ZERO, &bob, rewritten).unwrap();
-    assert_eq!(send(core, 0, &bob, 0), Ok(()));
+    assert_eq!(send_rewrite(core, 0, &bob, 0), Ok(()));
 
     core.admit(Duration::ZERO, &bob, rewritten).unwrap();
-    assert_eq!(send(core, 0, &bob, 0), Err(20));
+    assert_eq!(send_rewrite(core, 0, &bob, 0), Err(20));
     assert_eq!(core.admit(Duration::ZERO, &bob, Usage::Body(300)), Ok(()));
+
+    // Other small requests get what is left of the reserve's 25,000 bytes, and no more.
+    let passed = (0..100).filter(|_| send(core, 0, &bob, 1000).is_ok());
+    assert_eq!(passed.count(), 25);
+
+    // Once the debt is paid, a large write is not refused for the debt that its own body causes.
+    assert_eq!(send_rewrite(core, 21_000, &bob, 1_000_000), Ok(()));
 }
 
 #[test]
