@@ -119,4 +119,7 @@ async fn concurrent_calls_go_on_without_pipelines(client: impl Fn() -> K2vClient
         bucket.read_item("t", "a").await,
         Err(Error::NoSuchKey(_))
     ));
+
+    // This is the request with which all clients probe an endpoint.
+    assert!(bucket.read_batch(&[]).await.unwrap().is_empty());
 }

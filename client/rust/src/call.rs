@@ -17,7 +17,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method};
 use serde::Serialize;
 use serde_json::json;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 pub(crate) const CAUSALITY_TOKEN: HeaderName = HeaderName::from_static("x-garage-causality-token");
@@ -63,6 +63,9 @@ pub struct Call {
     pub(crate) is_probe: bool,
     /// The id of the request that this call repeats, of which a copy may have been applied.
     pub(crate) repeated_id: Option<String>,
+    /// The request id that all copies of this write share. The first copy that leaves the line
+    /// creates the id, because an id contains its time and would otherwise expire in a long line.
+    pub(crate) id: Option<Arc<OnceLock<String>>>,
     /// What signs the present attempt. Without one, the client's current credentials do.
     pub(crate) signer: Option<Arc<Signer>>,
     /// The access key of a copy that may have been applied. A request id belongs to one key, so the
@@ -97,7 +100,8 @@ const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-st
 const ANY_VALUES: HeaderValue =
     HeaderValue::from_static("application/octet-stream, application/json");
 
-/// The partition key and sort key of the item that probes read. It need not exist.
+/// The partition key and sort key of the item that is read to find out whether the server is
+/// Troupe. The item need not exist.
 pub(crate) const PROBE_KEY: &str = "k2v-client-trial";
 
 /// The body of a watch. With neither partitions nor a prefix, it follows the whole bucket.
@@ -327,12 +331,13 @@ impl Call {
         self.bucket_path().trim_start_matches('/')
     }
 
-    /// A small read of the same bucket, which probes whether a server responds.
+    /// Returns a ReadBatch without queries for the same bucket, which probes whether a server
+    /// responds. Troupe refuses it while the node's disk hangs, and Garage always answers it.
     pub(crate) fn probe(&self) -> Self {
-        let path = format!("{}/{PROBE_KEY}", self.bucket_path());
-        let mut call = Self::new("ReadItem", Method::GET, path, Safety::Read);
-        call.accept = Some(ANY_VALUES);
-        call.query = query([("sort_key", PROBE_KEY)]);
+        let path = self.bucket_path().to_owned();
+        let mut call = Self::post("ReadBatch", path, "search", Safety::Read);
+        call.body = Bytes::from_static(b"[]");
+        call.content_type = Some(JSON);
         call.is_probe = true;
         call.signer.clone_from(&self.signer);
         call
@@ -474,6 +479,7 @@ impl Call {
             shareable: None,
             is_probe: false,
             repeated_id: None,
+            id: None,
             signer: None,
             bound_key_id: None,
         }
@@ -653,19 +659,14 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_reads_one_item_of_the_same_bucket() {
+    fn a_probe_is_an_empty_read_batch_of_the_same_bucket() {
         for call in [
             Call::read_index("a b", &KeyRange::all()),
             Call::insert_item("a b", "p/q", "s", "v", None),
         ] {
             let probe = call.unwrap().probe();
             assert_eq!(probe.safety, Safety::Read);
-            check(
-                Ok(probe),
-                "GET",
-                "/a%20b/k2v-client-trial?sort_key=k2v-client-trial",
-                "",
-            );
+            check(Ok(probe), "POST", "/a%20b?search=", "[]");
         }
     }
 

@@ -25,7 +25,7 @@ use std::time::Duration;
 /// # fn main() -> Result<(), k2v_client::Error> {
 /// let client = K2vClient::builder("garage", "http://localhost:3902", "GK1", "secret")
 ///     .request_timeout(Duration::from_secs(5))
-///     .retry(RetryPolicy { attempts_max: 6, ..RetryPolicy::default() })
+///     .retry(RetryPolicy::default().attempts_max(6))
 ///     .user_agent("my-program/1.0")
 ///     .build()?;
 /// # drop(client);
@@ -115,7 +115,8 @@ impl ClientBuilder {
     /// also asked after `AccessDenied`, because the key may have been replaced, but only [once in ten
     /// seconds](limits::DENIED_RENEWAL_INTERVAL). The refused call is then repeated, and watches and
     /// waits go on. Concurrent calls share one call of the function, which has the
-    /// [timeout](Self::request_timeout) of a request.
+    /// [timeout](Self::request_timeout) of a request. During a renewal after `AccessDenied`, and if
+    /// that renewal fails, the calls that were not refused keep using the old credentials.
     ///
     /// A write that may have been applied is not repeated under another access key, and ends with
     /// [`Error::OutcomeUnknown`].
@@ -172,7 +173,7 @@ impl ClientBuilder {
     ///
     /// A plain write that was sent must wait for its response or its timeout. So it goes only to an
     /// endpoint that has responded within the last second. If necessary, the client first probes it
-    /// by reading the item `k2v-client-trial`, which need not exist.
+    /// with a ReadBatch that has no queries.
     #[must_use]
     pub fn also_at(mut self, endpoint: &str) -> Self {
         self.endpoint = format!("{},{endpoint}", self.endpoint);
@@ -197,7 +198,8 @@ impl ClientBuilder {
 
     /// How long a server may be silent (default 30 s). Polls get their poll timeout plus ten
     /// seconds for the round trip. Other calls get at most what is left of their
-    /// [deadline](RetryPolicy::deadline), and a write with a request id at most a quarter of it.
+    /// [deadline](field@RetryPolicy::deadline), and a write with a request id at most a quarter of
+    /// it.
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;

@@ -20,6 +20,8 @@ TOKEN = "x-garage-causality-token"
 JSON = {"content-type": "application/json"}
 ACTIONS = ("transact", "take", "search", "delete", "watch", "pipeline", "revoke")
 EVENTS = "text/event-stream"
+UPLINK_TICK = 0.25
+"""How often the requests on a slow uplink get their share of its bytes."""
 
 
 @cache
@@ -110,7 +112,8 @@ class Attempt:
 class Node:
     """`script` has the fault of each attempt, or `None`.
 
-    Probes meet only the fault of an `outage`, which may also be `frozen` or `untrusted`.
+    Probes meet only the fault of an `outage`, which may also be `frozen`, `untrusted`, `unplugged` or `stuck`. A `stuck`
+    node has a disk that hangs: it refuses an empty ReadBatch, serves other reads, and never answers a write.
     """
 
     def __init__(self, script: Iterable = (), items: dict[str, str] | None = None, jobs: Iterable[Job] = ()):
@@ -126,8 +129,13 @@ class Node:
         self.is_warming_up = False
         self.token_life = math.inf
         """How long a session token works after its first use."""
+        self.disabled_tokens: set[str] = set()
+        """The session tokens that get `AccessDenied`."""
         self.delays: dict[int, float] = {}
         """The round trip of each endpoint that has one."""
+        self.uplink = math.inf
+        """The bytes per second that all requests share."""
+        self._sending_until: dict[Request, float] = {}
         self._outages: list[tuple[object, float, float, int | None]] = []
         self._plans: list[tuple[float, Callable[[], object]]] = []
         self._connections: list[int | Answering] = []
@@ -156,7 +164,7 @@ class Node:
         is_scripted = self.script[:1] == ["refused"] and not self.is_warming_up
         self.is_warming_up = False
         fault = self.script.pop(0) if is_scripted else self._outage_at(endpoint)
-        if fault in ("refused", "untrusted"):
+        if fault in ("refused", "untrusted", "unplugged"):
             self.attempts.append(Attempt(self.now, endpoint, fault))
             return fault
         self._connections.append(endpoint)
@@ -178,6 +186,10 @@ class Node:
 
     def _answer(self, endpoint: int, request: Request) -> Answering:
         attempt = Attempt(self.now, endpoint, self._outage_at(endpoint), request)
+        if attempt.fault == "stuck" and request.json == []:
+            attempt.fault = "unavailable"
+        elif attempt.fault == "stuck":
+            attempt.fault = None if request.kind in ("get", "search") else "frozen"
         if request.is_probe:
             self.probes.append(attempt)
         elif request.query.get("sort_key") != "warm":
@@ -187,9 +199,24 @@ class Node:
                 attempt.fault = self.script.pop(0)
         if endpoint in self.delays:
             yield self.delays[endpoint]
+        if self.uplink < math.inf and not (yield from self._receive_body(request)):
+            attempt.fault = "timeout"
 
         yield from self._answer_with(attempt.fault, request)
         attempt.answered_at = self.now
+
+    def _receive_body(self, request: Request) -> Answering:
+        """Returns false if the body falls behind the pace that a real node requires."""
+        began_at, received = self.now, 0.0
+        while received < len(request.body):
+            if self.now - began_at > 20 + received / (8 << 10):
+                return False
+            # A request that its client has abandoned is not resumed, so its entry expires.
+            self._sending_until = {other: end for other, end in self._sending_until.items() if end > self.now}
+            self._sending_until[request] = self.now + UPLINK_TICK * 1.1
+            received += self.uplink * UPLINK_TICK / len(self._sending_until)
+            yield UPLINK_TICK
+        return True
 
     def _answer_with(self, name: object, request: Request) -> Answering:
         fault = FAULTS.get(name, name)
@@ -260,6 +287,8 @@ class Node:
             raise Refusal(403, "RequestTimeTooSkewed", serverTime=int(now))
         if f"/{self.region}/k2v/" not in request.headers["authorization"]:
             raise Refusal(400, "AuthorizationHeaderMalformed", region=self.region)
+        if request.headers.get("x-amz-security-token") in self.disabled_tokens:
+            raise Refusal(403, "AccessDenied")
         if self.now >= self._token_end(request):
             raise Refusal(403, "ExpiredToken")
 

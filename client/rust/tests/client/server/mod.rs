@@ -192,10 +192,8 @@ impl Server {
     /// A client that retries without pauses.
     pub(crate) fn builder(&self) -> ClientBuilder {
         let no_pause = std::time::Duration::ZERO;
-        K2vClient::builder(REGION, self.endpoint(), KEY, SECRET).retry(RetryPolicy {
-            backoff_base: no_pause,
-            ..RetryPolicy::default()
-        })
+        K2vClient::builder(REGION, self.endpoint(), KEY, SECRET)
+            .retry(RetryPolicy::default().backoff_base(no_pause))
     }
 
     pub(crate) fn bucket(&self) -> Bucket {
@@ -260,7 +258,8 @@ async fn serve(
         .await
         .map_err(|_| Broken)?;
     // Probes get no faults, which are meant for the calls of the test.
-    if head.uri.path().ends_with("/k2v-client-trial") {
+    let is_probe = head.uri.query() == Some("search=") && body == "[]";
+    if is_probe || head.uri.path().ends_with("/k2v-client-trial") {
         return Ok(answer::refusal(404, "NoSuchKey"));
     }
     let text = |name: &str| {
