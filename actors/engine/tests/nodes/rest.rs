@@ -7,9 +7,11 @@ use crate::node::id_of;
 use crate::plan::Workload;
 use crate::replica::{audit, state, stored};
 use crate::run::Run;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use troupe_base::clock::WallMs;
-use troupe_base::limits::TOMBSTONE_DELAY_MS_DEFAULT;
+use troupe_base::limits::{EXPIRY_PROMPT_ITEM_BYTES_MAX, TOMBSTONE_DELAY_MS_DEFAULT};
+use troupe_causality::{Expiry, Item, Value};
 use troupe_control::layout::Layout;
 use troupe_test_engines::partition;
 
@@ -56,12 +58,28 @@ fn garbage(run: &Run, may_lag: bool) -> Option<String> {
             .into_iter()
             .chain([locks::LOCK])
         {
-            if stored(store, key).expire(due) {
+            if is_deletion_due(&stored(store, key), due) {
                 return Some(format!("node {machine} has expired values of {key:?}"));
             }
         }
     }
     None
+}
+
+/// Returns whether a replica must have deleted a value of `item` by `now`.
+///
+/// According to `docs/design/expiry.md`, a large item is rewritten only at the last moment at which
+/// one of its values expires, at the second to last, at the fourth to last, and so on.
+fn is_deletion_due(item: &Item<'_>, now: WallMs) -> bool {
+    let values = || item.siblings().map(|(_, value)| value);
+    let bytes: usize = values().filter_map(Value::bytes).map(<[u8]>::len).sum();
+    let expiries = values().filter_map(Value::expiry);
+    let moments: BTreeSet<WallMs> = expiries.map(Expiry::moment).collect();
+
+    let is_scheduled =
+        |from_last: usize| bytes <= EXPIRY_PROMPT_ITEM_BYTES_MAX || from_last.is_power_of_two();
+    let mut numbered = moments.into_iter().rev().zip(1..);
+    numbered.any(|(moment, from_last)| moment <= now && is_scheduled(from_last))
 }
 
 /// Compares each replica with the oracle, and its counters and digests with its rows.
