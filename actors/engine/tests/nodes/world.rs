@@ -12,7 +12,9 @@ use std::error::Error;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
-use troupe_base::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_UNTRUSTED_MS};
+use troupe_base::limits::{
+    CLOCK_CORRECTION_MS_MAX, CLOCK_UNTRUSTED_MS, CONTROL_COMMAND_S_MAX, CONTROL_CONFIRM_S,
+};
 use troupe_control::Control;
 use troupe_engine::Engine;
 use troupe_test_kit::disk::space::Space;
@@ -35,6 +37,10 @@ const START_GAP_MS_MAX: u64 = 200;
 
 /// How often a settled cluster gets other leaders. Each change opens a race for a moment only.
 const LEADER_CHANGES: usize = 3;
+
+/// How long it may take to stage and to apply a layout. Each of the two commands must be chosen and
+/// then confirmed within the control plane's deadlines.
+const LAYOUT_COMMANDS_MS_MAX: u64 = 2 * (CONTROL_COMMAND_S_MAX + CONTROL_CONFIRM_S) * 1000;
 
 /// How long every call must succeed.
 const SETTLED_MS: u64 = 10_000;
@@ -214,9 +220,20 @@ impl World {
         let version = control.snapshot().layout.version().number + 1;
         self.machines[0].with_engine(|_| actix_rt::spawn(change(run, control)));
 
+        // The operator's commands wait for their turns behind those of the clients. They have their
+        // own deadlines, so the time for the steps of the change begins once the version is decided.
+        self.wait(LAYOUT_COMMANDS_MS_MAX, Promise::CallsAreServed, |it| {
+            let newest = |engine: &Engine| engine.control.snapshot().layout.version().number;
+            let is_decided = it.machines[0].with_engine(newest) == Some(version);
+            (!is_decided).then(|| format!("layout {version} is not decided"))
+        })?;
+        self.run.note(format_args!("layout {version} is decided"));
+
         self.wait(MINUTE_MS, Promise::CallsAreServed, |it| {
             it.moving_to(version)
         })?;
+        self.run
+            .note(format_args!("layout {version} has taken over"));
         Some(version)
     }
 
