@@ -149,7 +149,8 @@ fn looks_like_option(word: &str, dashes: &[char]) -> bool {
 /// The same command, but a word with a leading dash is always an option and never a value.
 fn strict(command: clap::Command) -> clap::Command {
     let refuse = |arg: Arg| {
-        let is_value = VALUES.contains(&arg.get_id().as_str());
+        // `--b64` holds a value in the commands that write, but is a flag in those that read.
+        let is_value = VALUES.contains(&arg.get_id().as_str()) && arg.get_action().takes_values();
         if is_value {
             arg.allow_hyphen_values(false).allow_negative_numbers(true)
         } else {
@@ -162,6 +163,11 @@ fn strict(command: clap::Command) -> clap::Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_strict_argument_definitions_are_consistent() {
+        strict(crate::args::command()).debug_assert();
+    }
 
     #[test]
     fn options_are_distinguished_from_values_that_start_with_a_dash() {
