@@ -86,6 +86,33 @@ fn a_ragged_row_is_named_by_its_line_with_any_line_end() {
 }
 
 #[test]
+fn a_short_row_is_accepted_only_if_all_missing_columns_have_no_name() {
+    // Each bit decides whether one of the three columns after `id` has a name.
+    for named in 0..8 {
+        let name = |column: usize| {
+            if named & (1 << column) == 0 {
+                ""
+            } else {
+                ["a", "b", "c"][column]
+            }
+        };
+        let header = ["id", name(0), name(1), name(2)];
+
+        for cells in 1..=header.len() {
+            let file = format!("{}\n{}\n", header.join(","), vec!["1"; cells].join(","));
+            let found = read_as(&file, Some(RecordFormat::Csv), &["id"]);
+            let is_complete = header[cells..].iter().all(|name| name.is_empty());
+            let expected = if is_complete {
+                r#"2 {"id":"1""#.to_owned()
+            } else {
+                format!("line 2 has {cells} cell")
+            };
+            assert!(found[0].starts_with(&expected), "{file:?}: {found:?}");
+        }
+    }
+}
+
+#[test]
 fn a_stray_quote_is_not_dropped_and_swallows_no_rows() {
     let fault = "line 2 has a quote that does not close at the end of its cell";
     let csv = |file| read_as(file, Some(RecordFormat::Csv), &["id"]);
