@@ -2,7 +2,7 @@ use super::bucket::or_none;
 use super::client::Client;
 use super::error::CliError;
 use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text};
-use super::report::{Report, confirm, fields, or_dash, table};
+use super::report::{Report, confirm, fields, note, or_dash, table};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use troupe_admin::is_scope;
@@ -154,7 +154,7 @@ async fn create(client: &Client, args: CreateTokenArgs) -> Result<Report, CliErr
     let made: CreateAdminTokenResponse = client.post("CreateAdminToken", &[], &request).await?;
 
     if !has_scope {
-        eprintln!(
+        note!(
             "warning: without --scope, this token may make every call, and so read every key's secret: \
              `troupe admin-token set {} --scope CALL,…` narrows it",
             id_of(&made.info)

@@ -3,14 +3,17 @@
 use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
-use super::report::Report;
+use super::report::{Report, harmless_line};
 use std::collections::BTreeMap;
 use troupe_admin::model::{FindingResp, MultiResponse};
 
 pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
     let answers: MultiResponse<Vec<FindingResp>> =
         client.get("ListFindings", &[nodes(true)]).await?;
+    Ok(report(&answers))
+}
 
+fn report(answers: &MultiResponse<Vec<FindingResp>>) -> Report {
     // A finding that several nodes report is listed once. Critical findings sort before warnings,
     // and notices last.
     let mut reporters: BTreeMap<_, Vec<String>> = BTreeMap::new();
@@ -31,14 +34,16 @@ pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
     let mut text = String::new();
     for ((_, severity, finding, sentence), nodes) in &reporters {
         text += &format!(
-            "{severity}, {finding}, reported by {}:\n  {sentence}.\n",
-            nodes.join(", ")
+            "{severity}, {finding}, reported by {}:\n  {}.\n",
+            nodes.join(", "),
+            harmless_line(sentence)
         );
     }
     for (node, reason) in &answers.error {
         text += &format!(
-            "Node {} did not report its alarms: {reason}.\n",
-            short(node)
+            "Node {} did not report its alarms: {}.\n",
+            short(node),
+            harmless_line(reason)
         );
     }
     if text.is_empty() {
@@ -54,5 +59,29 @@ pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
     } else {
         failure(&answers.error)
     };
-    Ok(Report::new(&answers, text).failing(failure))
+    Report::new(answers, text).failing(failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::Format;
+
+    #[test]
+    fn foreign_text_neither_controls_the_terminal_nor_forges_a_line() {
+        let foreign = "\u{1b}[2J\u{202e}\nNo alarms";
+        let finding = FindingResp {
+            finding: "garage_late".into(),
+            severity: "warning".into(),
+            text: foreign.into(),
+        };
+        let answers = MultiResponse {
+            success: [("a".repeat(64), vec![finding])].into(),
+            error: [("b".repeat(64), foreign.into())].into(),
+        };
+
+        let text = report(&answers).output(Format::Table, false);
+        let escaped = r"\u{1b}[2J\u{202e}\nNo alarms";
+        assert_eq!(text.matches(escaped).count(), 2, "{text}");
+    }
 }

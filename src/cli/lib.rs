@@ -4,6 +4,9 @@
 //! that the configuration file leads to or through `--endpoint`. Each returns a `report`, which is
 //! printed as text, as JSON or in a short form for scripts.
 
+// `note!` replaces `eprintln!`, which would pass control characters to the terminal.
+#![warn(clippy::print_stderr)]
+
 mod activity;
 mod admin_token;
 mod alarms;
@@ -49,7 +52,7 @@ use clap_complete::Shell;
 use client::Client;
 use error::CliError;
 use remote::{RemoteArgs, RemoteError};
-use report::Format;
+use report::{Format, note};
 use rustix::fs::Mode;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -220,7 +223,7 @@ fn misplaced_secret() -> Option<&'static str> {
 pub fn main(program: Program) -> ExitCode {
     // Any later error about such an argument or path would repeat it.
     if let Some(secret) = misplaced_secret() {
-        eprintln!("error: an argument or a path holds {secret}");
+        note!("error: an argument or a path holds {secret}");
         return ExitCode::from(2);
     }
 
@@ -250,7 +253,7 @@ pub fn main(program: Program) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: {error}");
+            note!("error: {error}");
             ExitCode::from(error.exit_code())
         }
     }

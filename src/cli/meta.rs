@@ -1,7 +1,7 @@
 use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
-use super::report::{Report, confirm, table};
+use super::report::{Report, confirm, note, table};
 use clap::Subcommand;
 use serde_json::{Value, json};
 use troupe_admin::model::MultiResponse;
@@ -63,7 +63,7 @@ pub(super) async fn snapshot(client: &Client, all: bool) -> Result<Report, CliEr
         .await?;
     let health = client.get::<Value>("GetClusterHealth", &[]).await;
     if !health.is_ok_and(|health| health["knownNodes"] == 1) {
-        eprintln!("{INCOMPLETE}");
+        note!("{INCOMPLETE}");
     }
     let rows = answers
         .success

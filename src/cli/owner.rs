@@ -4,6 +4,7 @@
 //! would also leave files that the node cannot use.
 
 use super::error::CliError;
+use crate::report::note;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -30,7 +31,7 @@ pub(super) fn assume(dir: &Path) -> Result<(), CliError> {
     }
 
     let source = if user.is_root() {
-        eprintln!(
+        note!(
             "{} belongs to the user {owner}: continuing as that user",
             dir.display()
         );

@@ -5,7 +5,17 @@ use clap::ValueEnum;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 use serde_json::{Value, json};
+use std::fmt;
 use std::io::{self, BufRead, IsTerminal, Write};
+
+/// Prints a line to standard error like `eprintln!`, but escapes control characters and ignores a
+/// closed pipe.
+macro_rules! note {
+    ($($argument:tt)*) => {
+        $crate::report::print_note(format_args!($($argument)*))
+    };
+}
+pub(super) use note;
 
 /// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -74,16 +84,27 @@ impl Report {
 
     /// Prints the report. In quiet mode, a report without a short form prints nothing.
     pub(super) fn print(self, format: Format, is_quiet: bool) -> Result<(), CliError> {
-        let text = match (is_quiet, format) {
-            (true, _) => self.short.unwrap_or_default(),
-            (false, Format::Table) => self.text,
-            (false, Format::Json) => harmless_json(&self.answer),
-        };
+        let text = self.output(format, is_quiet);
         if !text.is_empty() {
             print(&text)?;
         }
         self.failure.map_or(Ok(()), Err)
     }
+
+    /// Returns the text that [`Report::print`] prints. Control characters are escaped, except in
+    /// the short form, which scripts need unchanged.
+    pub(super) fn output(&self, format: Format, is_quiet: bool) -> String {
+        match (is_quiet, format) {
+            (true, _) => self.short.clone().unwrap_or_default(),
+            (false, Format::Table) => harmless(&self.text),
+            (false, Format::Json) => harmless_json(&self.answer),
+        }
+    }
+}
+
+/// Implements the `note!` macro.
+pub(super) fn print_note(text: fmt::Arguments<'_>) {
+    let _ = writeln!(io::stderr(), "{}", harmless(&text.to_string()));
 }
 
 /// Prints to standard output. A reader that closes early, as `head` does, is not an error.
@@ -126,8 +147,14 @@ pub(super) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
 }
 
-/// Escapes what would command a terminal, end a line or reverse the text, because other callers
-/// chose much of what tables show.
+/// Escapes control characters, including line feeds, so that text from another program cannot forge
+/// a line of a report.
+pub(super) fn harmless_line(text: &str) -> String {
+    harmless(text).replace('\n', "\\n")
+}
+
+/// Escapes the characters that control a terminal or reverse the text, but keeps line feeds. Output
+/// needs this because it contains names and error messages from other users and programs.
 fn harmless(cell: &str) -> String {
     cell.chars()
         .map(|c| {
@@ -187,7 +214,7 @@ pub(super) fn confirm(is_confirmed: bool, question: &str) -> Result<(), CliError
 }
 
 fn ask(question: &str, answers: &mut impl BufRead, out: &mut impl Write) -> Result<(), CliError> {
-    write!(out, "{question} [y/N] ")?;
+    write!(out, "{} [y/N] ", harmless(question))?;
     out.flush()?;
     let mut answer = String::new();
     answers.read_line(&mut answer).map_err(CliError::Input)?;
@@ -202,10 +229,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_cell_commands_the_terminal() {
+    fn no_text_commands_the_terminal() {
         let cell = "é\u{1b}[2J\r\u{9b}\u{2028}\u{202e}".to_owned();
         for text in [
             table(&["Name"], [vec![cell.clone()]]),
+            Report::done(cell.clone()).output(Format::Table, false),
             fields(&[("Name", cell)]),
         ] {
             assert!(

@@ -2,7 +2,7 @@ use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::limits::{FAR_ZONE_FACTOR, FAR_ZONE_MARGIN_MS};
-use super::report::{Report, or_dash, table};
+use super::report::{Report, harmless_line, or_dash, table};
 use serde_json::json;
 use std::collections::BTreeMap;
 use troupe_admin::model::{
@@ -77,7 +77,7 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
             "warning" => "Warning",
             _ => "Notice",
         };
-        text += &format!("{severity}: {line}.\n");
+        text += &format!("{severity}: {}.\n", harmless_line(line));
     }
     if layout.has_staged() {
         text +=

@@ -6,7 +6,7 @@ mod text;
 
 use super::client::{Client, ClientError};
 use super::error::CliError;
-use super::report::{Report, confirm};
+use super::report::{Report, confirm, note};
 use clap::{Args, Subcommand, ValueEnum};
 use futures_util::future::LocalBoxFuture;
 use jiff::tz::TimeZone;
@@ -198,7 +198,7 @@ async fn restore(
     }
 
     if !(display.is_quiet && args.yes) {
-        eprintln!(
+        note!(
             "{text}\nIf the restore is interrupted, run it again with --at {}.",
             plan.selected_time
         );

@@ -10,7 +10,7 @@ use super::temporary_key::TemporaryKey;
 use crate::client::Client;
 use crate::error::{CliError, ImportError};
 use crate::limits::{GARAGE_INDEX_CHECKS_MAX, IMPORT_CHECK_INTERVAL};
-use crate::report::{Report, confirm};
+use crate::report::{Report, confirm, note};
 use clap::Args;
 use k2v_copy::Difference;
 use serde_json::json;
@@ -48,7 +48,7 @@ pub(super) async fn run_import(client: &Client, args: ImportArgs) -> Result<Repo
         never = key.keep_alive() => match never {},
     };
     if let Err(error) = key.delete().await {
-        eprintln!("The import's key in Troupe was not deleted, and will expire: {error}");
+        note!("The import's key in Troupe was not deleted, and will expire: {error}");
     }
     report
 }
@@ -111,7 +111,7 @@ async fn import(
     }
 
     if !changes.changes.is_empty() || plan.total() > 0 {
-        eprintln!("The plan:\n{changes}\n{plan}\n");
+        note!("The plan:\n{changes}\n{plan}\n");
         confirm(args.yes, "Import this?")?;
         key.renew().await?;
     }
@@ -145,7 +145,7 @@ async fn import_settings(
     let is_applied =
         !args.dry_run && (changes.refusals.is_empty() || args.items.options.skip_errors);
     if is_applied && !changes.changes.is_empty() {
-        eprintln!("The plan:\n{changes}\n");
+        note!("The plan:\n{changes}\n");
         confirm(args.yes, "Import this?")?;
         changes = settings.apply().await?.1;
     }

@@ -5,7 +5,7 @@ use super::temporary_key::TemporaryKey;
 use crate::client::Client;
 use crate::error::{CliError, ImportError};
 use crate::limits::{GRANT_CHECKS_MAX, IMPORT_CHECK_INTERVAL, IMPORT_PROGRESS_INTERVAL};
-use crate::report::table;
+use crate::report::{note, table};
 use clap::Args;
 use k2v_client::{Bucket, Error, ItemLimits, K2vClient, KeyRange};
 use k2v_copy::{Copier, CopyError, Difference, Location, Options, Progress, retry_policy};
@@ -135,7 +135,7 @@ impl<'a> ItemsImport<'a> {
                 .map_err(ImportError::GarageK2v)?;
             match self.copy(&source, name, pass).await {
                 Err(_) if self.garage.has_deleted(id).await => {
-                    eprintln!("{name}: Garage has deleted it meanwhile");
+                    note!("{name}: Garage has deleted it meanwhile");
                 }
                 copied => _ = report.buckets.insert(name.clone(), copied?),
             }
@@ -209,7 +209,7 @@ impl<'a> ItemsImport<'a> {
                 if pass == Pass::DryRun
                     || pass == Pass::Plan && finding.difference != Difference::Newer =>
             {
-                eprintln!("{name}: {finding}");
+                note!("{name}: {finding}");
             }
             Progress::Compared(items) if shown.elapsed() >= IMPORT_PROGRESS_INTERVAL => {
                 shown = Instant::now();
@@ -218,7 +218,7 @@ impl<'a> ItemsImport<'a> {
                 } else {
                     "for the plan"
                 };
-                eprintln!("{name}: {items} items compared {purpose}");
+                note!("{name}: {items} items compared {purpose}");
             }
             Progress::Found(_) | Progress::Compared(_) => {}
         };

@@ -6,12 +6,11 @@ mod temporary_key;
 
 use super::client::Client;
 use super::error::CliError;
-use super::report::Report;
+use super::report::{Report, harmless_line, note};
 use clap::{Args, Subcommand};
 use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
 use import::{ImportArgs, run_import};
-use std::io::{self, Write};
 use std::path::PathBuf;
 use troupe_config::{Secret, cleaned};
 use troupe_garage::{
@@ -90,8 +89,7 @@ async fn follow(client: &Client, garage: &GarageAdmin, is_quiet: bool) -> Result
     let mut signals = StopSignals::listen()?;
 
     let mut shown = None;
-    // A closed pipe must not end the following.
-    let print = |line: &str| _ = writeln!(io::stderr(), "{:.0} {line}", jiff::Timestamp::now());
+    let print = |line: &str| note!("{:.0} {}", jiff::Timestamp::now(), harmless_line(line));
     let on_round = |changes: &[String], status: &FollowerStatus| {
         changes
             .iter()

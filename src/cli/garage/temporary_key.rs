@@ -6,6 +6,7 @@
 
 use crate::client::{Client, ClientError};
 use crate::limits::IMPORT_KEY_LIFE;
+use crate::report::note;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::convert::Infallible;
@@ -50,9 +51,7 @@ impl<'a> TemporaryKey<'a> {
         loop {
             tokio::time::sleep(IMPORT_KEY_LIFE / 6).await;
             if let Err(error) = self.renew().await {
-                eprintln!(
-                    "The import's key in Troupe was not renewed, which is tried again: {error}"
-                );
+                note!("The import's key in Troupe was not renewed, which is tried again: {error}");
             }
         }
     }

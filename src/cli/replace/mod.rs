@@ -12,7 +12,7 @@ use super::client::Client;
 use super::each_node::short;
 use super::error::{CliError, ReplaceError};
 use super::layout_nodes::{describe_down_nodes, known_nodes, pick_node};
-use super::report::{Report, confirm};
+use super::report::{Report, confirm, note};
 use super::status::capacity;
 use clap::Args;
 use serde_json::json;
@@ -274,7 +274,7 @@ impl Replacement {
         let request = ApplyClusterLayoutRequest { version };
         let _: ApplyClusterLayoutResponse =
             client.post("ApplyClusterLayout", &[], &request).await?;
-        eprintln!("Layout version {version} is applied.");
+        note!("Layout version {version} is applied.");
         Ok(())
     }
 
@@ -536,7 +536,7 @@ pub(super) async fn run(client: &Client, args: &ReplaceArgs) -> Result<Report, C
                     return Ok(replacement.report(&cluster, &left, &args.command()));
                 }
                 if left != printed {
-                    eprintln!("{}", left.join("\n"));
+                    note!("{}", left.join("\n"));
                     printed = left;
                 }
                 sleep(CHECK_INTERVAL).await;
