@@ -155,14 +155,13 @@ fn exports(
     }
     text += &format!("# Console: {console} (works once; `troupe console` prints another)\n");
 
-    let url = ConnectionUrl {
-        endpoint: endpoint.clone(),
-        region: config.k2v.region.clone(),
-        key_id: credentials.id.to_string(),
-        secret: credentials.secret.reveal().to_owned(),
-        session_token: None,
-        bucket: Some(BUCKET.to_owned()),
-    };
+    let mut url = ConnectionUrl::new(
+        &config.k2v.region,
+        &endpoint,
+        credentials.id.to_string(),
+        credentials.secret.reveal(),
+    );
+    url.bucket = Some(BUCKET.to_owned());
     text += &format!("export K2V_URL={}\n", quoted(&url.reveal()));
     text += &format!(
         "export K2V_ENDPOINT={endpoint}\nexport AWS_REGION={}\nexport AWS_ACCESS_KEY_ID={}\nexport \

@@ -5,7 +5,7 @@ use super::dev::quoted;
 use super::error::CliError;
 use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text};
 use super::limit_args::LimitArgs;
-use super::report::{Report, confirm, fields, table};
+use super::report::{Report, confirm, fields, note, table};
 use super::search::{find_key, find_key_with_secret};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
@@ -250,10 +250,10 @@ async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
         .map(|node| &node.connection_parameters);
 
     if node.is_none_or(|node| node.k2v_endpoint.is_none()) {
-        eprintln!("note: the node has no `k2v_api.public_endpoint`, so set K2V_ENDPOINT yourself");
+        note!("note: the node has no `k2v_api.public_endpoint`, so set K2V_ENDPOINT yourself");
     }
     if key.expired {
-        eprintln!(
+        note!(
             "warning: this key has expired: renew it with `troupe key set {} --expires-in 90d`",
             key.access_key_id
         );
@@ -376,14 +376,13 @@ fn export_url(key: &GetKeyInfoResponse, config: Option<&Config>) -> String {
     };
     let public = config.and_then(|config| config.public.k2v_endpoint.clone());
 
-    let url = ConnectionUrl {
-        endpoint: public.unwrap_or_else(|| format!("{scheme}://{host}")),
-        region: k2v.map_or("garage", |k2v| &k2v.region).to_owned(),
-        key_id: key.access_key_id.clone(),
-        secret: key.secret_access_key.clone().unwrap_or_default(),
-        session_token: None,
-        bucket: Some("BUCKET".to_owned()),
-    };
+    let mut url = ConnectionUrl::new(
+        k2v.map_or("garage", |k2v| &k2v.region),
+        public.unwrap_or_else(|| format!("{scheme}://{host}")),
+        &key.access_key_id,
+        key.secret_access_key.as_deref().unwrap_or_default(),
+    );
+    url.bucket = Some("BUCKET".to_owned());
     format!(
         "==== FOR CLIENTS, WITH YOUR BUCKET AND NODES ====\nexport K2V_URL='{}'",
         url.reveal()

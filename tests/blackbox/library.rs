@@ -219,9 +219,7 @@ async fn a_watch_shows_the_content_then_each_change() {
             match watch.try_next().await.unwrap().unwrap() {
                 k2v_client::Event::Cursor(cursor) => return (keys, cursor),
                 k2v_client::Event::Item { entry, .. } => keys.push(entry.sort_key),
-                k2v_client::Event::Reset { .. }
-                | k2v_client::Event::Prune(_)
-                | k2v_client::Event::Ready => {}
+                _ => {}
             }
         }
     };

@@ -244,12 +244,9 @@ fn a_session_token_goes_only_with_the_secret_of_the_environment() {
     let program = Program::at(&node, &unique("delegated"));
     let key = &node.credentials;
     let client = K2vClient::new(&key.region, "http://unused", &key.key_id, &key.secret).unwrap();
-    let delegation =
+    let mut delegation =
         Delegation::read_write(Scope::Prefix("ann/".into()), Duration::from_secs(3600));
-    let delegation = Delegation {
-        stored_bytes: std::num::NonZeroU64::new(1000),
-        ..delegation
-    };
+    delegation.stored_bytes = std::num::NonZeroU64::new(1000);
     let ann = client
         .bucket(program.bucket())
         .delegate(&delegation)

@@ -47,31 +47,30 @@ impl Span {
     }
 
     pub(crate) fn key_range(&self) -> KeyRange {
-        KeyRange {
-            prefix: self.prefix.clone(),
-            start: self.start.clone(),
-            end: self.end.clone(),
-            ..KeyRange::all()
-        }
+        let Self { prefix, start, end } = self.clone();
+        let mut range = KeyRange::all();
+        range.prefix = prefix;
+        range.start = start;
+        range.end = end;
+        range
     }
 
     pub(crate) fn poll_range(&self) -> PollRange {
         let Self { prefix, start, end } = self.clone();
-        PollRange {
-            prefix,
-            start,
-            end,
-            etags: false,
-        }
+        let mut range = PollRange::all();
+        range.prefix = prefix;
+        range.start = start;
+        range.end = end;
+        range
     }
 
     pub(crate) fn batch_delete(&self, pk: &str) -> BatchDelete {
-        BatchDelete {
-            prefix: self.prefix.clone(),
-            start: self.start.clone(),
-            end: self.end.clone(),
-            ..BatchDelete::all(pk)
-        }
+        let Self { prefix, start, end } = self.clone();
+        let mut query = BatchDelete::all(pk);
+        query.prefix = prefix;
+        query.start = start;
+        query.end = end;
+        query
     }
 }
 
@@ -105,11 +104,10 @@ impl Paged {
     }
 
     pub(crate) fn key_range(&self) -> KeyRange {
-        KeyRange {
-            limit: self.limit,
-            reverse: self.reverse,
-            ..self.keys.span.key_range()
-        }
+        let mut range = self.keys.span.key_range();
+        range.limit = self.limit;
+        range.reverse = self.reverse;
+        range
     }
 }
 
@@ -128,10 +126,9 @@ pub(crate) struct Filter {
 
 impl Filter {
     pub(crate) fn batch_read(&self, pk: &str) -> BatchRead {
-        BatchRead {
-            conflicts_only: self.conflicts_only,
-            tombstones: self.tombstones,
-            ..BatchRead::range(pk, self.page.key_range())
-        }
+        let mut query = BatchRead::range(pk, self.page.key_range());
+        query.conflicts_only = self.conflicts_only;
+        query.tombstones = self.tombstones;
+        query
     }
 }

@@ -172,10 +172,9 @@ pub(crate) async fn bar(
     if !terminal.shows_progress() {
         return Ok(ProgressBar::hidden());
     }
-    let partitions = bucket.partitions().range(KeyRange {
-        prefix: prefix.map(str::to_owned),
-        ..KeyRange::all()
-    });
+    let mut range = KeyRange::all();
+    range.prefix = prefix.map(str::to_owned);
+    let partitions = bucket.partitions().range(range);
     let items = partitions.try_fold(0_u64, async |sum, partition| {
         Ok(sum.saturating_add(partition.entries))
     });

@@ -343,12 +343,10 @@ fn finding((pk, sk): &Key, difference: Difference, reason: Option<String>) -> Fi
 /// a write that may have been applied: it would revive a value that a client has deleted in
 /// between.
 pub fn retry_policy() -> RetryPolicy {
-    RetryPolicy {
-        repeat_writes: RepeatWrites::Never,
-        attempts_max: ATTEMPTS_MAX,
-        deadline: k2v_client::limits::DEADLINE_MAX,
-        ..RetryPolicy::default()
-    }
+    RetryPolicy::default()
+        .repeat_writes(RepeatWrites::Never)
+        .attempts_max(ATTEMPTS_MAX)
+        .deadline(k2v_client::limits::DEADLINE_MAX)
 }
 
 /// The name of a bucket in the records.

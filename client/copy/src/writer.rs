@@ -147,6 +147,7 @@ impl Writer {
                 value: Value::Data(data),
                 condition: None,
                 expiry,
+                ..
             },
         ] = writes
         else {

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[must_use]
+#[non_exhaustive]
 pub struct BatchInsert {
     /// The partition key.
     #[serde(rename = "pk")]
@@ -77,6 +78,7 @@ impl BatchInsert {
 /// One query of a [`read_batch`](crate::Bucket::read_batch).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct BatchRead {
     /// The partition to read.
     pub partition_key: String,
@@ -140,6 +142,7 @@ impl BatchRead {
 /// One query of a [`delete_batch`](crate::Bucket::delete_batch).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct BatchDelete {
     /// The partition to delete from.
     pub partition_key: String,
@@ -260,7 +263,8 @@ pub(crate) fn check_count(sent: usize, received: usize) -> Result<(), InvalidRes
 }
 
 /// A partition, as [`read_index`](crate::Bucket::read_index) lists it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct PartitionCounts {
     /// The partition key.
     #[serde(rename = "pk")]

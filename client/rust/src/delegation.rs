@@ -26,6 +26,7 @@ use crate::limits::SUBJECT_BYTES_MAX;
 /// What temporary credentials allow. They never allow more than their key does at the time of a
 /// request.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Delegation {
     /// How long they are valid from now, rounded up to whole seconds.
     pub expires_in: Duration,
@@ -48,6 +49,7 @@ pub struct Delegation {
 
 /// The partitions that temporary credentials open.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Scope {
     /// Those whose keys begin with this, which must not be empty. End it with a separator: `u/ann`
     /// opens `u/anna` too.
@@ -99,6 +101,7 @@ impl Delegation {
 /// [`ClientBuilder::with_credentials`](crate::ClientBuilder::with_credentials) to have them renewed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct TemporaryCredentials {
     /// The id of the key that they are derived from (`AWS_ACCESS_KEY_ID`).
     pub access_key_id: String,

@@ -65,7 +65,7 @@ pub enum Error {
     #[error("the server is not available now ({0})")]
     Unavailable(Box<RemoteError>),
     /// The credentials are beyond their rate, and the [pause](Self::retry_after) that the server
-    /// asks for does not fit into the call's [deadline](crate::RetryPolicy::deadline).
+    /// asks for does not fit into the call's [deadline](field@crate::RetryPolicy::deadline).
     #[error("over the rate limit: try again in {} s ({})", .0.pause().as_secs(), .0)]
     SlowDown(Box<RemoteError>),
     /// The server has no space left. The write was not applied.
@@ -92,12 +92,9 @@ pub enum Error {
         /// The time allowed.
         after: Duration,
     },
-    /// The call's [deadline](crate::RetryPolicy::deadline), or the wait for a lock or a job, ended
-    /// before the request had its turn among the client's [calls](limits::CALLS_MAX).
-    #[error(
-        "the request was still in line behind {} other calls of this client",
-        limits::CALLS_MAX
-    )]
+    /// The call's [deadline](field@crate::RetryPolicy::deadline), or the wait for a lock or a job,
+    /// ended before the request had its turn among the client's [calls](limits::CALLS_MAX).
+    #[error("the request was still in line behind other calls of this client")]
     Busy,
     /// No connection could be made: nothing was sent.
     #[error("cannot connect to {endpoint}")]
@@ -191,6 +188,10 @@ pub enum Error {
 
 /// The errors, grouped by what a caller can do. Only after the last may a write have been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(
+    clippy::exhaustive_enums,
+    reason = "each new error joins one of these classes"
+)]
 pub enum ErrorClass {
     /// The call is wrong for this server or this data, and would fail again.
     InvalidRequest,
@@ -410,6 +411,7 @@ impl Error {
 
 /// An error as the server reported it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct RemoteError {
     /// The HTTP status.
     pub status: StatusCode,

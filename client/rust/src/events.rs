@@ -26,6 +26,7 @@ use tokio::time::{sleep, timeout};
 
 /// What [`Bucket::watch_partitions`] and its variants report.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Event {
     /// An item as it is now. It may be a tombstone, and may be reported twice.
     Item {
@@ -52,6 +53,7 @@ pub enum Event {
 /// Why a watch lists all items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[non_exhaustive]
 pub enum ResetReason {
     /// It had no cursor.
     New,

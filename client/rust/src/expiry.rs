@@ -9,6 +9,7 @@ use crate::seconds::Seconds;
 
 /// The end of a value. From then on it reads as a tombstone. Servers count milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Expiry {
     /// This long after the write, by the server's clock. Rounded up to milliseconds, at least one.
     In(Duration),

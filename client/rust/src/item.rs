@@ -13,6 +13,7 @@ use std::time::SystemTime;
 
 /// An item. It usually has one value, and several after concurrent writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Item {
     /// Covers exactly these values: a write that carries it replaces them.
     pub token: CausalityToken,
@@ -25,6 +26,18 @@ pub struct Item {
 }
 
 impl Item {
+    /// Creates an item that has no ETag and whose values do not expire, for example to test a
+    /// [`Resolver`](crate::Resolver).
+    #[must_use]
+    pub fn new(token: CausalityToken, values: Vec<Value>) -> Self {
+        Self {
+            token,
+            values,
+            etag: None,
+            expires: Vec::new(),
+        }
+    }
+
     /// The only live value, or `None` if there is none. Tombstones are skipped, so a value wins
     /// over a concurrent deletion.
     ///
@@ -87,6 +100,7 @@ impl Item {
 
 /// An item of a listing, with its sort key.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "new fields belong in `Item`")]
 pub struct Entry {
     /// The sort key.
     pub sort_key: String,
@@ -98,6 +112,7 @@ pub struct Entry {
 ///
 /// After a `set` by an access key that may not read, both fields are empty, and calls refuse them.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
 pub struct Written {
     /// Covers the new value and what it replaced.
     #[serde(rename = "ct")]
@@ -164,6 +179,7 @@ impl TryFrom<WireEntry> for Entry {
 
 /// One value of an item.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::exhaustive_enums, reason = "K2V has no other kind of value")]
 pub enum Value {
     /// The item was deleted.
     Tombstone,

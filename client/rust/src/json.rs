@@ -22,6 +22,7 @@ use crate::item::IntoData;
 /// # }
 /// ```
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "callers construct this wrapper")]
 pub struct AsJson<T>(pub T);
 
 /// What a write takes as its value: [bytes or text](IntoData), or [`AsJson`].

@@ -115,7 +115,7 @@
 //! errors. A failed write was not applied, unless the error is [`Error::OutcomeUnknown`].
 //!
 //! Transactions, takes and conditional writes carry a request id, so the cluster applies them once.
-//! They are repeated until their [deadline](RetryPolicy::deadline).
+//! They are repeated until their [deadline](field@RetryPolicy::deadline).
 //!
 //! Reads are retried, after pauses with jitter, when the server returns 503 or the connection
 //! fails. So are writes with a token: at worst a retry stores the same value twice. That does no
@@ -130,8 +130,8 @@
 //! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the nearest
 //! healthy one, and calls that may be retried fail over to the next one at once.
 //!
-//! Every call has a [deadline](RetryPolicy::deadline), every attempt a timeout, and every response a
-//! size limit ([`limits`]). [`ClientBuilder`] changes them.
+//! Every call has a [deadline](field@RetryPolicy::deadline), every attempt a timeout, and every
+//! response a size limit ([`limits`]). [`ClientBuilder`] changes them.
 //!
 //! Runtimes that share a client never share a request, but they do share connections, which end with
 //! the runtime that opened them. A call on such a connection is repeated as after any cut, and a plain
@@ -151,6 +151,9 @@
 //! that nothing on the way changes them.
 
 #![warn(missing_docs)]
+// A new field or variant must not break callers, so a public type is `#[non_exhaustive]` unless it
+// states why it cannot grow.
+#![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
 mod batch;
 mod bucket;
@@ -181,6 +184,7 @@ mod poll;
 mod queue;
 mod range;
 mod rate_limit;
+mod resolver;
 mod retry;
 mod seconds;
 #[cfg(feature = "tower-sessions")]

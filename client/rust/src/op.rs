@@ -212,6 +212,7 @@ impl OpResult {
 /// A write with a condition replaces all values of the item. It needs the permissions to read and
 /// to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Condition {
     /// The item has no live value: it was never written, is deleted, or has expired.
     Absent,
@@ -275,7 +276,8 @@ pub(crate) use condition_methods;
 
 /// An item that [`take`](crate::Partition::take) or [`pop`](crate::Partition::pop) removed. No
 /// other client took these values.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Taken {
     /// The sort key.
     pub sort_key: String,

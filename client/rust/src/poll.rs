@@ -9,6 +9,7 @@ use crate::token::SeenMarker;
 
 /// Which sort keys to watch: those with a prefix, from a start (inclusive) to an end (exclusive).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
 pub struct PollRange {
     /// Only sort keys that begin with this.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -36,6 +37,7 @@ impl PollRange {
 
 /// Items that changed, and the marker that covers them.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Changes {
     /// The items as they are now, tombstones included.
     pub items: Vec<Entry>,
@@ -44,6 +46,18 @@ pub struct Changes {
     /// Whether `items` is the complete content of the range instead of its changes, because the
     /// poll had no marker.
     pub is_whole: bool,
+}
+
+impl Changes {
+    /// Creates the result of a poll that had a marker, for example in a test.
+    #[must_use]
+    pub fn new(items: Vec<Entry>, marker: SeenMarker) -> Self {
+        Self {
+            items,
+            marker,
+            is_whole: false,
+        }
+    }
 }
 
 /// The body of a PollRange request.

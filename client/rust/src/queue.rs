@@ -320,6 +320,7 @@ impl Queue {
 
 /// The jobs of a [`Queue`], by their states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct QueueStats {
     /// Jobs that wait for a worker.
     pub due: u64,

@@ -43,6 +43,7 @@ pub(crate) use bound_methods;
 /// assert_eq!(range.prefix.as_deref(), Some("2026-"));
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
 pub struct KeyRange {
     /// Only keys that begin with this.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -97,6 +98,7 @@ pub(crate) fn check_bounds(bounds: [&Option<String>; 3]) -> Result<(), InvalidAr
 
 /// One page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "new fields belong in the items")]
 pub struct Page<T> {
     /// The results, in key order (descending in reverse).
     pub items: Vec<T>,

@@ -31,8 +31,9 @@ pub struct RateLimit {
 }
 
 /// The verdict of a [`RateLimit`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[must_use]
+#[non_exhaustive]
 pub struct Hit {
     /// Whether the hit is within the limit. A refused hit is not counted.
     pub allowed: bool,
@@ -121,6 +122,7 @@ impl RateLimit {
 /// settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct ItemLimits {
     /// The longest partition key.
     pub partition_key_bytes_max: usize,

@@ -21,6 +21,7 @@ use crate::limits;
 
 /// Which plain writes are retried when their outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[non_exhaustive]
 pub enum RepeatWrites {
     /// None. The caller sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
     Never,
@@ -35,10 +36,11 @@ pub enum RepeatWrites {
 
 /// How often, and after which pauses, a failed call is retried.
 ///
-/// The maximum pause starts at [`backoff_base`](Self::backoff_base) and doubles each time. Each
-/// pause is random between zero and that maximum ("full jitter"), so clients that failed together
-/// do not retry together.
+/// The maximum pause starts at [`backoff_base`](field@Self::backoff_base) and doubles each time.
+/// Each pause is random between zero and that maximum ("full jitter"), so clients that failed
+/// together do not retry together.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct RetryPolicy {
     /// The total number of attempts; 1 means no retries of any call.
     pub attempts_max: u32,
@@ -72,6 +74,41 @@ impl RetryPolicy {
             attempts_max: 1,
             ..Self::default()
         }
+    }
+
+    /// Sets the total number of attempts.
+    #[must_use]
+    pub fn attempts_max(mut self, attempts_max: u32) -> Self {
+        self.attempts_max = attempts_max;
+        self
+    }
+
+    /// Sets how long a call may take while no node makes progress.
+    #[must_use]
+    pub fn deadline(mut self, deadline: Duration) -> Self {
+        self.deadline = deadline;
+        self
+    }
+
+    /// Sets the longest pause before the first retry.
+    #[must_use]
+    pub fn backoff_base(mut self, backoff_base: Duration) -> Self {
+        self.backoff_base = backoff_base;
+        self
+    }
+
+    /// Sets the longest pause before any retry.
+    #[must_use]
+    pub fn backoff_max(mut self, backoff_max: Duration) -> Self {
+        self.backoff_max = backoff_max;
+        self
+    }
+
+    /// Sets which plain writes are retried when their outcome is unknown.
+    #[must_use]
+    pub fn repeat_writes(mut self, repeat_writes: RepeatWrites) -> Self {
+        self.repeat_writes = repeat_writes;
+        self
     }
 
     /// What to do after an attempt failed. `jitter` is drawn from 0…1.

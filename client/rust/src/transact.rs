@@ -25,7 +25,7 @@ impl Partition {
     ///
     /// The step is ordered with the partition's other transactions, takes and conditional writes. A
     /// concurrent plain [`insert`](Self::insert) becomes a sibling. The request is repeated until
-    /// its [deadline](crate::RetryPolicy::deadline), and applied once.
+    /// its [deadline](field@crate::RetryPolicy::deadline), and applied once.
     ///
     /// # Errors
     /// [`Error::PreconditionFailed`], whose [`failed`](crate::RemoteError::failed) names the items

@@ -21,6 +21,7 @@ use std::task::{Context, Poll};
 
 /// What the function of [`Partition::try_update`] or [`Partition::try_update_json`] decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "an update has no other outcome")]
 pub enum Edit<T> {
     /// Stores this value.
     Set(T),
@@ -350,6 +351,7 @@ impl<F: Fn(&[Value]) -> Value> Resolver for F {
 /// assert_eq!(newest.resolve(&[old, new]), b"00000002new".into());
 /// ```
 #[derive(Clone, Copy)]
+#[expect(clippy::exhaustive_structs, reason = "callers construct this wrapper")]
 pub struct LastBy<F>(pub F);
 
 impl<K: Ord, F: Fn(&[u8]) -> K> Resolver for LastBy<F> {

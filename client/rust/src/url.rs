@@ -17,6 +17,7 @@ use std::str::FromStr;
 /// The bucket and the query are optional. All parts but the hosts are percent-encoded. Neither
 /// `Debug` nor an error shows a secret.
 #[derive(Clone)]
+#[non_exhaustive]
 pub struct ConnectionUrl {
     /// `http` or `https` URLs, with commas between them.
     pub endpoint: String,
@@ -33,6 +34,25 @@ pub struct ConnectionUrl {
 }
 
 impl ConnectionUrl {
+    /// Creates a URL without a bucket or a session token. The arguments are in the same order as
+    /// those of [`K2vClient::new`](crate::K2vClient::new).
+    #[must_use]
+    pub fn new(
+        region: impl Into<String>,
+        endpoint: impl Into<String>,
+        key_id: impl Into<String>,
+        secret: impl Into<String>,
+    ) -> Self {
+        Self {
+            endpoint: endpoint.into(),
+            region: region.into(),
+            key_id: key_id.into(),
+            secret: secret.into(),
+            session_token: None,
+            bucket: None,
+        }
+    }
+
     /// The URL, with its secret.
     #[must_use]
     pub fn reveal(&self) -> String {

@@ -341,20 +341,17 @@ impl Connection {
         let deadline = self
             .request_timeout
             .map_or(limits::DEADLINE, |timeout| timeout * limits::COPIES_MIN);
-        self.client_with(RetryPolicy {
-            deadline,
-            ..RetryPolicy::default()
-        })
+        self.client_with(RetryPolicy::default().deadline(deadline))
     }
 
     /// A client that retries every write, for commands that verify the result afterwards.
     pub(crate) fn persistent_client(&self) -> Result<K2vClient, Failure> {
-        self.client_with(RetryPolicy {
-            repeat_writes: RepeatWrites::Always,
-            attempts_max: PERSISTENT_ATTEMPTS_MAX,
-            deadline: limits::DEADLINE_MAX,
-            ..RetryPolicy::default()
-        })
+        self.client_with(
+            RetryPolicy::default()
+                .repeat_writes(RepeatWrites::Always)
+                .attempts_max(PERSISTENT_ATTEMPTS_MAX)
+                .deadline(limits::DEADLINE_MAX),
+        )
     }
 
     /// The bucket, or an error that says how to name one.

@@ -3,13 +3,11 @@ use k2v_client::RemoteError;
 use std::time::Duration;
 
 fn remote() -> Box<RemoteError> {
-    let status = http::StatusCode::BAD_REQUEST;
-    Box::new(RemoteError {
-        status,
-        code: "C".into(),
-        message: "m".into(),
-        ..RemoteError::default()
-    })
+    let mut remote = RemoteError::default();
+    remote.status = http::StatusCode::BAD_REQUEST;
+    remote.code = "C".into();
+    remote.message = "m".into();
+    Box::new(remote)
 }
 
 fn check(error: Error, exit: u8) {
@@ -95,10 +93,8 @@ fn a_failure_in_json_has_the_servers_code_or_the_name_of_its_exit_code() {
 
 #[test]
 fn a_failure_names_its_request() {
-    let remote = RemoteError {
-        request_id: Some("1f".into()),
-        ..*remote()
-    };
+    let mut remote = *remote();
+    remote.request_id = Some("1f".into());
     let json = Failure::from(Error::SlowDown(Box::new(remote)))
         .with_hint("wait")
         .to_json();
@@ -112,13 +108,9 @@ fn a_failure_names_its_request() {
 #[test]
 fn the_hint_for_a_read_never_mentions_writes() {
     let remote = || {
-        let status = http::StatusCode::SERVICE_UNAVAILABLE;
-        Box::new(RemoteError {
-            status,
-            code: "C".into(),
-            message: "m".into(),
-            ..RemoteError::default()
-        })
+        let mut remote = remote();
+        remote.status = http::StatusCode::SERVICE_UNAVAILABLE;
+        remote
     };
     for error in [
         Error::Unavailable(remote()),

@@ -137,12 +137,11 @@ impl Du {
     }
 
     fn range(&self) -> KeyRange {
-        KeyRange {
-            prefix: self.prefix.clone(),
-            start: self.pk.clone(),
-            limit: self.pk.as_ref().map(|_| 1),
-            ..KeyRange::all()
-        }
+        let mut range = KeyRange::all();
+        range.prefix.clone_from(&self.prefix);
+        range.start.clone_from(&self.pk);
+        range.limit = self.pk.as_ref().map(|_| 1);
+        range
     }
 
     fn row(&self, total: Total, key: Cell) -> Vec<Cell> {

@@ -8,7 +8,7 @@ use crate::session::Session;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use k2v_client::{Entry, Item, KeyRange, Taken, Value};
+use k2v_client::{Entry, Item, Taken, Value};
 use k2v_copy::with_expiry;
 use std::time::Duration;
 
@@ -197,11 +197,9 @@ impl Take {
             Format::Raw
         }))?;
         let partition = session.bucket()?.partition(&self.pk);
-        let range = KeyRange {
-            limit: self.limit,
-            reverse: self.reverse,
-            ..self.span.key_range()
-        };
+        let mut range = self.span.key_range();
+        range.limit = self.limit;
+        range.reverse = self.reverse;
         let taken = partition
             .take_waiting(&range, self.wait)
             .await
@@ -242,6 +240,7 @@ fn print(
         sort_key,
         values,
         expires,
+        ..
     } in taken
     {
         let values = with_expiry(values.into_iter().map(Value::Data).collect(), &expires);

@@ -34,19 +34,15 @@ pub(crate) struct Ls {
 impl Ls {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
-        let range = KeyRange {
-            limit: self.limit,
-            reverse: self.reverse,
-            ..self.span.key_range()
-        };
+        let mut range = self.span.key_range();
+        range.limit = self.limit;
+        range.reverse = self.reverse;
         let Some(pk) = &self.pk else {
             return list_partitions(session, &bucket, range).await;
         };
-        let query = BatchRead {
-            conflicts_only: self.conflicts_only,
-            tombstones: self.tombstones,
-            ..BatchRead::range(pk, range)
-        };
+        let mut query = BatchRead::range(pk, range);
+        query.conflicts_only = self.conflicts_only;
+        query.tombstones = self.tombstones;
         list_items(session, &bucket, &query).await
     }
 }

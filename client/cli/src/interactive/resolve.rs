@@ -171,10 +171,8 @@ impl Resolve {
                 .given()
                 .or(kept)
                 .filter(|_| !value.is_tombstone());
-            let write = BatchInsert {
-                expiry,
-                ..BatchInsert::new(pk, sk, value).token(&item.token)
-            };
+            let mut write = BatchInsert::new(pk, sk, value).token(&item.token);
+            write.expiry = expiry;
             bucket
                 .insert_batch(&[write])
                 .await

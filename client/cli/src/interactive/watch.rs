@@ -78,7 +78,7 @@ impl Watch {
                     let reason = match reason {
                         ResetReason::New => continue,
                         ResetReason::Expired => "expired",
-                        ResetReason::Lost => "lost",
+                        _ => "lost",
                     };
                     terminal.remark(&format!(
                         "starting over ({reason}): the following items are the complete content"
@@ -119,7 +119,7 @@ impl Watch {
                     table.print_so_far(&mut session.out)?;
                     session.out.flush()?;
                 }
-                Received::Cursor(_) | Received::Prune(_) => {}
+                _ => {}
             }
         }
         Ok(())

@@ -88,6 +88,7 @@ async fn print(
                 conflicts,
                 values,
                 bytes,
+                ..
             } = partition;
             let mut row = vec![Cell::plain(key_text(out, &partition_key))];
             row.extend([entries, conflicts, values, bytes].map(Cell::number));
@@ -104,6 +105,7 @@ async fn print(
             conflicts,
             values,
             bytes,
+            ..
         } = partition;
         let row = json!({
             "bytes": bytes,

@@ -337,10 +337,11 @@ impl ValueSet {
     /// The writes that store this set. All carry the same token, so the first replaces what it
     /// covers, and the others become its siblings.
     pub fn writes(&self, pk: &str, sk: &str, token: Option<&CausalityToken>) -> Vec<BatchInsert> {
-        let write = |(value, expiry): &TimedValue| BatchInsert {
-            token: token.cloned(),
-            expiry: expiry.and_then(Seconds::time).map(Expiry::At),
-            ..BatchInsert::new(pk, sk, value.clone())
+        let write = |(value, expiry): &TimedValue| {
+            let mut write = BatchInsert::new(pk, sk, value.clone());
+            write.token = token.cloned();
+            write.expiry = expiry.and_then(Seconds::time).map(Expiry::At);
+            write
         };
         self.0.iter().map(write).collect()
     }

@@ -28,14 +28,9 @@ struct World {
 
 impl World {
     fn read(&self, side: usize) -> Observation {
-        let item = self.buckets[side].last().map(|(dot, _)| Item {
-            token: dot.to_string().into(),
-            values: self.buckets[side]
-                .iter()
-                .map(|(_, value)| value.clone())
-                .collect(),
-            etag: None,
-            expires: Vec::new(),
+        let item = self.buckets[side].last().map(|(dot, _)| {
+            let values = self.buckets[side].iter().map(|(_, value)| value.clone());
+            Item::new(dot.to_string().into(), values.collect())
         });
         Observation::new(Digest(side as u128), item.as_ref())
     }

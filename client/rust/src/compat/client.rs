@@ -266,6 +266,27 @@ pub enum Error {
     /// The response is not a valid K2V response.
     #[error("invalid response")]
     InvalidResponse(#[source] crate::InvalidResponse),
+    /// An I/O error of the calling program, converted by `?`. The client never returns this
+    /// variant.
+    ///
+    /// ```
+    /// use k2v_client::compat::Error;
+    ///
+    /// fn read_value(path: &str) -> Result<Vec<u8>, Error> {
+    ///     if path.is_empty() {
+    ///         return Err(Error::Message("the path is empty".into()));
+    ///     }
+    ///     Ok(std::fs::read(path)?)
+    /// }
+    ///
+    /// assert!(matches!(read_value("no/such/file"), Err(Error::IoError(_))));
+    /// assert_eq!(read_value("").unwrap_err().to_string(), "the path is empty");
+    /// ```
+    #[error(transparent)]
+    IoError(#[from] std::io::Error),
+    /// An error message of the calling program. The client never returns this variant.
+    #[error("{0}")]
+    Message(Cow<'static, str>),
     /// The server could not be reached, or the arguments could not be sent.
     #[error(transparent)]
     Other(crate::Error),

@@ -27,7 +27,17 @@
 //! Retries, timeouts and encoding are those of [`crate::K2vClient`], which new programs should
 //! prefer.
 //!
+//! [`Error`] differs from Garage's type. A `match` on it needs a wildcard arm, failures of the HTTP
+//! and signing libraries are [`Error::Other`], and [`Error::InvalidResponse`] holds this crate's
+//! [`InvalidResponse`](crate::InvalidResponse).
+//!
 //! With the feature `compat-hyper`, this module re-exports `hyper_rustls` and `hyper_util`.
+
+#![expect(
+    clippy::exhaustive_enums,
+    clippy::exhaustive_structs,
+    reason = "programs for Garage's client construct and match these types"
+)]
 
 mod batch;
 mod client;

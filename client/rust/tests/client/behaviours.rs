@@ -245,7 +245,7 @@ impl Driver {
         }
         if let Some(deadline) = step.seconds("deadline") {
             let usual = RetryPolicy::default();
-            builder = builder.retry(RetryPolicy { deadline, ..usual });
+            builder = builder.retry(usual.deadline(deadline));
         }
         if let Some(parent) = step.option("traceparent").map(str::to_owned) {
             builder = builder.traceparent(move || Some(parent.clone()));
@@ -352,6 +352,7 @@ impl Driver {
                 .keep(Object::Prune(prune), json!({"kind": "prune"})),
             Event::Ready => json!({"kind": "ready"}),
             Event::Cursor(cursor) => json!({"kind": "cursor", "cursor": cursor.as_str()}),
+            other => panic!("unknown event: {other:?}"),
         }
     }
 }
@@ -370,11 +371,12 @@ fn events(bucket: &Bucket, step: &Step) -> Events {
 }
 
 fn credentials(fields: &Json) -> Credentials {
-    Credentials {
-        access_key_id: text(&fields["access_key_id"]).into(),
-        secret_access_key: text(&fields["secret_access_key"]).into(),
-        session_token: fields["session_token"].as_str().map(Into::into),
-    }
+    let mut credentials = Credentials::new(
+        text(&fields["access_key_id"]),
+        text(&fields["secret_access_key"]),
+    );
+    credentials.session_token = fields["session_token"].as_str().map(Into::into);
+    credentials
 }
 
 fn describe(error: &Error) -> Json {

@@ -141,13 +141,12 @@ async fn the_index_counts_each_partition() {
         .read_index(&KeyRange::all().start("b").limit(1))
         .await
         .unwrap();
-    let counts = PartitionCounts {
-        partition_key: "b".into(),
-        entries: 1,
-        conflicts: 1,
-        values: 2,
-        bytes: 4,
-    };
+    let mut counts = PartitionCounts::default();
+    counts.partition_key = "b".into();
+    counts.entries = 1;
+    counts.conflicts = 1;
+    counts.values = 2;
+    counts.bytes = 4;
     assert_eq!(
         (page.items, page.next_start),
         (vec![counts], Some("c".into()))

@@ -90,10 +90,7 @@ async fn concurrent_calls_share_the_function_s_failure_and_a_denial_is_final() {
 async fn the_deadline_covers_a_function_that_hangs_and_nothing_is_in_doubt() {
     let deadline = Duration::from_secs(2);
     let (builder, _) = counting(NOWHERE, |_| std::future::pending());
-    let client = builder.retry(RetryPolicy {
-        deadline,
-        ..RetryPolicy::default()
-    });
+    let client = builder.retry(RetryPolicy::default().deadline(deadline));
     let items = client.build().unwrap().bucket(BUCKET).partition("p");
 
     let began = Instant::now();

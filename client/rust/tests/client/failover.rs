@@ -214,10 +214,7 @@ async fn a_write_that_was_not_sent_goes_elsewhere_and_one_of_unknown_outcome_as_
         ] {
             for (token, expected) in [(None, blind), (Some(&token), covered)] {
                 let (_, servers) = cluster(2).await;
-                let policy = RetryPolicy {
-                    repeat_writes,
-                    ..RetryPolicy::default()
-                };
+                let policy = RetryPolicy::default().repeat_writes(repeat_writes);
                 let bucket = builder(&servers)
                     .retry(policy)
                     .build()

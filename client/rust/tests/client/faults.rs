@@ -16,11 +16,9 @@ const ALL: usize = limits::ATTEMPTS_MAX as usize;
 
 /// The bucket of a client with this policy for writes.
 fn bucket(server: &Server, repeat_writes: RepeatWrites) -> Bucket {
-    let policy = RetryPolicy {
-        repeat_writes,
-        backoff_base: Duration::ZERO,
-        ..RetryPolicy::default()
-    };
+    let policy = RetryPolicy::default()
+        .repeat_writes(repeat_writes)
+        .backoff_base(Duration::ZERO);
     server
         .builder()
         .retry(policy)

@@ -47,13 +47,13 @@ impl Step {
     }
 
     fn range(&self) -> KeyRange {
-        KeyRange {
-            prefix: self.option("prefix").map(Into::into),
-            start: self.option("start").map(Into::into),
-            end: self.option("end").map(Into::into),
-            limit: self.options["limit"].as_u64(),
-            reverse: self.options["reverse"] == true,
-        }
+        let mut range = KeyRange::all();
+        range.prefix = self.option("prefix").map(Into::into);
+        range.start = self.option("start").map(Into::into);
+        range.end = self.option("end").map(Into::into);
+        range.limit = self.options["limit"].as_u64();
+        range.reverse = self.options["reverse"] == true;
+        range
     }
 
     fn page_size(&self) -> u64 {
@@ -353,12 +353,8 @@ impl Objects {
         values: Vec<Value>,
         expires: Vec<Option<SystemTime>>,
     ) -> Json {
-        let item = Item {
-            token: "".into(),
-            etag: None,
-            values,
-            expires,
-        };
+        let mut item = Item::new("".into(), values);
+        item.expires = expires;
         self.item(sort_key, item)
     }
 
@@ -441,16 +437,16 @@ async fn delete_range(bucket: &Bucket, items: &Partition, step: &Step) -> Result
 fn delegation(step: &Step) -> Delegation {
     let limit = |name: &str| step.options[name].as_u64().and_then(NonZeroU64::new);
     let prefix = step.option("prefix").map(Into::into);
-    Delegation {
-        expires_in: step.seconds("expires_in").unwrap(),
-        scope: prefix.map_or(Scope::AllPartitions, Scope::Prefix),
-        subject: step.option("subject").map(Into::into),
-        read: step.options["read"] != false,
-        write: step.options["write"] == true,
-        requests_per_second: limit("requests_per_second"),
-        bytes_per_second: limit("bytes_per_second"),
-        stored_bytes: limit("stored_bytes"),
-    }
+    let scope = prefix.map_or(Scope::AllPartitions, Scope::Prefix);
+
+    let mut delegation = Delegation::read(scope, step.seconds("expires_in").unwrap());
+    delegation.subject = step.option("subject").map(Into::into);
+    delegation.read = step.options["read"] != false;
+    delegation.write = step.options["write"] == true;
+    delegation.requests_per_second = limit("requests_per_second");
+    delegation.bytes_per_second = limit("bytes_per_second");
+    delegation.stored_bytes = limit("stored_bytes");
+    delegation
 }
 
 fn operation(fields: &Json) -> Op {
@@ -473,6 +469,7 @@ fn operation(fields: &Json) -> Op {
         Some(Condition::Absent) => op.if_absent(),
         Some(Condition::Exists) => op.if_exists(),
         Some(Condition::Matches(etag)) => op.if_match(&etag),
+        Some(other) => panic!("unknown condition: {other:?}"),
     }
 }
 
@@ -486,6 +483,7 @@ fn batch_entry(fields: &Json) -> BatchInsert {
         Some(Condition::Absent) => entry.if_absent(),
         Some(Condition::Exists) => entry.if_exists(),
         Some(Condition::Matches(etag)) => entry.if_match(&etag),
+        Some(other) => panic!("unknown condition: {other:?}"),
     }
 }
 

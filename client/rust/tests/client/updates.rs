@@ -67,12 +67,7 @@ fn one_sibling_decides_what_an_item_holds() {
         [0, 1, 2].map(|at| {
             let mut values = vec![usual.clone(); 3];
             values[at] = odd.clone();
-            Item {
-                token: "t".into(),
-                values,
-                etag: None,
-                expires: Vec::new(),
-            }
+            Item::new("t".into(), values)
         })
     };
     for item in among("other".into(), "same".into()) {

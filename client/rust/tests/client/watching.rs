@@ -22,13 +22,11 @@ async fn next(watch: &mut Events) -> Changes {
             Event::Item { entry, .. } => items.push(entry),
             Event::Reset { .. } => is_whole = true,
             Event::Cursor(marker) => {
-                return Changes {
-                    items,
-                    marker,
-                    is_whole,
-                };
+                let mut changes = Changes::new(items, marker);
+                changes.is_whole = is_whole;
+                return changes;
             }
-            Event::Prune(_) | Event::Ready => {}
+            _ => {}
         }
     }
 }

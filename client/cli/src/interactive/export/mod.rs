@@ -165,11 +165,9 @@ impl Export {
     ) -> Result<u64, Failure> {
         let mut exported = 0;
         if self.pk.is_empty() {
-            let range = KeyRange {
-                prefix: self.prefix.clone(),
-                start: last.as_ref().map(|line| line.pk.clone()),
-                ..KeyRange::all()
-            };
+            let mut range = KeyRange::all();
+            range.prefix.clone_from(&self.prefix);
+            range.start = last.as_ref().map(|line| line.pk.clone());
             let mut partitions = bucket.partitions().range(range);
             while let Some(partition) = partitions.try_next().await? {
                 let pk = partition.partition_key;

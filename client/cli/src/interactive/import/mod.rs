@@ -659,12 +659,10 @@ mod tests {
     }
 
     fn item(values: &[&str]) -> Item {
-        Item {
-            token: "tok".into(),
-            values: values.iter().map(|&text| text.into()).collect(),
-            etag: None,
-            expires: Vec::new(),
-        }
+        Item::new(
+            "tok".into(),
+            values.iter().map(|&text| text.into()).collect(),
+        )
     }
 
     /// The writes as text: `value` or `value@token`.
@@ -699,10 +697,7 @@ mod tests {
     fn a_deleted_item_is_filled_like_an_absent_one() {
         check(&["a"], None, Existing::Missing, &["a"]);
         check(&["a"], Some(&["newer"]), Existing::Missing, &[]);
-        let deleted = Item {
-            values: vec![Value::Tombstone],
-            ..item(&[])
-        };
+        let deleted = Item::new("tok".into(), vec![Value::Tombstone]);
         let write = BatchInsert::new("p", "s", "a").token(&"tok".into());
         for existing in [Existing::Missing, Existing::Merge] {
             assert_eq!(
@@ -745,10 +740,8 @@ mod tests {
             plan(&wanted, Some(&item(&["a"])), Existing::Replace),
             Plan::Write(vec![write])
         );
-        let expiring = Item {
-            expires: vec![Some(time)],
-            ..item(&["a"])
-        };
+        let mut expiring = item(&["a"]);
+        expiring.expires = vec![Some(time)];
         assert_eq!(
             plan(&wanted, Some(&expiring), Existing::Replace),
             Plan::Unchanged
