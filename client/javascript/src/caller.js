@@ -15,7 +15,14 @@ import {
   uploadMs,
 } from './call.js'
 import { percentEncode, randomName } from './encoding.js'
-import { Denied, InvalidRequest, isTransient, K2VError, Unavailable } from './errors.js'
+import {
+  Denied,
+  InvalidRequest,
+  isTransient,
+  K2VError,
+  PreconditionFailed,
+  Unavailable,
+} from './errors.js'
 import { Exchange } from './exchange.js'
 import { EMPTY_SHA256, sha256 } from './hashes.js'
 import {
@@ -32,7 +39,7 @@ import {
   WAITED_MIN_MS,
   WATCH_SILENCE_MAX_MS,
 } from './limits.js'
-import { Line, LineProgress } from './line.js'
+import { Line, LineProgress, UploadWindow } from './line.js'
 import { waits } from './outage.js'
 import { Pipeliner } from './pipeline.js'
 import { canonicalQuery, Signer } from './signer.js'
@@ -47,12 +54,14 @@ export class Caller {
   #endpoints
   #current
   #source
-  /** The promise of the function's credentials. */
-  #credentials
+  /** The promise of the call of the function that is running. */
+  #asking
   /** The credentials, unless a call must wait for them. */
   #atHand
   /** When `AccessDenied` last had them renewed. */
   #deniedAt = -Infinity
+  /** Whether the credentials got `AccessDenied`, and their renewal has not succeeded yet. */
+  #isSuspect = false
   #region
   #timeoutMs
   #deadlineSeconds
@@ -65,6 +74,7 @@ export class Caller {
   #line = new Line()
   /** For calls that renew or end a lease, which could run out behind a burst of other calls. */
   #leaseLine = new Line()
+  #uploadLine = new Line(new UploadWindow())
   /** For each endpoint, unless pipelining is off. */
   #pipeliners = new Map()
   #surveyedAt
@@ -147,7 +157,6 @@ export class Caller {
   /** Makes the next call ask the function for credentials again. False if there is none. */
   dropCredentials() {
     if (typeof this.#source !== 'function') return false
-    this.#credentials = undefined
     this.#atHand = undefined
     return true
   }
@@ -158,11 +167,24 @@ export class Caller {
   }
 
   /**
-   * The credentials. Concurrent calls share one call of their function, and wait for it for at most
-   * `timeoutMs`.
+   * Returns the credentials, and waits for their function for at most `timeoutMs`. Concurrent calls
+   * share one call of the function, which goes on if they time out.
+   *
+   * Only a call that `wasRefused` waits for a renewal after `AccessDenied`. The other calls keep
+   * using the old credentials.
    */
-  async credentials(timeoutMs = this.#timeoutMs, signal = undefined) {
-    if (this.#atHand) return this.#atHand
+  async credentials(timeoutMs = this.#timeoutMs, signal = undefined, wasRefused = false) {
+    if (this.#atHand && !(wasRefused && this.#isSuspect)) return this.#atHand
+    return await within(timeoutMs, signal, () => (this.#asking ??= this.#ask())).catch((cause) => {
+      signal?.throwIfAborted()
+      throw cause instanceof Denied
+        ? cause
+        : new Unavailable(`there are no credentials: ${cause}`, { code: 'NoCredentials', cause })
+    })
+  }
+
+  /** Calls the function for credentials, and keeps its result. */
+  async #ask() {
     const provide = async (signal) => {
       const credentials = await this.#source({ signal })
       if (isCredentials(credentials)) return credentials
@@ -170,19 +192,16 @@ export class Caller {
         'their function must return `accessKeyId` (not a URL) and `secretAccessKey`',
       )
     }
-    this.#credentials ??= within(this.#timeoutMs, undefined, provide).catch((cause) => {
-      this.#credentials = undefined
-      throw cause
-    })
-    const shared = this.#credentials
-    const credentials = await within(timeoutMs, signal, () => shared).catch((cause) => {
-      signal?.throwIfAborted()
-      throw cause instanceof Denied
-        ? cause
-        : new Unavailable(`there are no credentials: ${cause}`, { code: 'NoCredentials', cause })
-    })
-    if (this.#credentials === shared) this.#atHand = credentials
-    return credentials
+    try {
+      this.#atHand = await within(this.#timeoutMs, undefined, provide)
+      this.#isSuspect = false
+      return this.#atHand
+    } catch (error) {
+      if (error instanceof Denied) this.#atHand = undefined
+      throw error
+    } finally {
+      this.#asking = undefined
+    }
   }
 
   async presign(method, partitionKey, sortKey, seconds) {
@@ -204,6 +223,8 @@ export class Caller {
     wait?.noteCall(call)
     call.signal?.throwIfAborted()
 
+    // The line depends on the size of the body, which contains the id.
+    this.#identify(call)
     const line = this.#lineOf(call)
     const deadlineMs = (call.deadlineSeconds ?? this.#deadlineSeconds) * 1000
     const attempts = new Attempts(call, this.#timeoutMs, deadlineMs)
@@ -212,8 +233,11 @@ export class Caller {
       if (mustWait && !await attempts.enter(line, this.#progress, false)) {
         throw new Unavailable('nothing was sent: no node has answered the calls before this one')
       }
+      // An id that has aged in the line may expire before the call's deadline.
+      if (mustWait) this.#identify(call)
       wait?.noteAdmission()
-      const result = await this.#repeat(call, attempt, attempts, wait)
+      const result = await this.#repeat(call, attempt, attempts, wait, line)
+      line?.leave(call, true)
       wait?.noteOutcome()
       return result
     } finally {
@@ -222,9 +246,10 @@ export class Caller {
   }
 
   /** A call that waits for a change has none, because it would keep the others out. */
-  #lineOf({ waitMs, isOnLease }) {
-    if (waitMs) return undefined
-    return isOnLease ? this.#leaseLine : this.#line
+  #lineOf(call) {
+    if (call.waitMs) return undefined
+    if (call.isOnLease) return this.#leaseLine
+    return uploadMs(call) ? this.#uploadLine : this.#line
   }
 
   /** Gives the call a new request id, if it takes one. */
@@ -234,14 +259,13 @@ export class Caller {
     Object.assign(call, call.withId(call.id))
   }
 
-  async #repeat(call, attempt, attempts, wait) {
-    const line = this.#lineOf(call)
+  async #repeat(call, attempt, attempts, wait, line) {
     const reenter = () => line && attempts.enter(line, this.#progress, true)
-    this.#identify(call)
     attempts.begin()
     wait?.prolong(uploadMs(call))
     if (this.#isSurveyDue()) await this.#survey(call.signal, attempts.allow(PROBE_TIMEOUT_MS))
 
+    let wasRefused = false
     for (;;) {
       let endpoint = this.#current
       const beganAt = performance.now()
@@ -250,9 +274,13 @@ export class Caller {
         call.staysUntil = performance.now() + uploadMs(call)
       }
       if (uploadMs(call)) this.#progress.noteUpload(attempts.beganAt, uploadMs(call))
-      let credentials = this.#atHand
+      let credentials = wasRefused ? undefined : this.#atHand
       try {
-        credentials ??= await this.credentials(attempts.allow(this.#timeoutMs), call.signal)
+        credentials ??= await this.credentials(
+          attempts.allow(this.#timeoutMs),
+          call.signal,
+          wasRefused,
+        )
         if (!isMovable(call) && this.#isSilent(endpoint, SILENCE_MAX_MS)) {
           const timeoutMs = attempts.allow(PROBE_TIMEOUT_MS)
           endpoint = await this.#findAnswering(endpoint, call.signal, timeoutMs)
@@ -264,7 +292,7 @@ export class Caller {
         if (isTransient(error)) this.avoid(endpoint)
 
         // A call that pauses must not keep the others out.
-        line?.leave(call)
+        line?.leave(call, error instanceof PreconditionFailed)
         if (await attempts.throttle.waitOut(error, call.signal)) {
           await reenter()
           attempts.checkDeadline(error)
@@ -272,6 +300,7 @@ export class Caller {
         }
 
         const isRenewable = this.#renews(error, credentials)
+        wasRefused ||= isRenewable
         const hasWaited = call.waitMs && performance.now() - beganAt >= WAITED_MIN_MS
         if (isRenewable && hasWaited && call.cutShort) {
           if (!attempts.unknown) return call.cutShort()
@@ -303,14 +332,19 @@ export class Caller {
 
   /** Whether the next attempt has other credentials than the `refused` ones, and may so pass. */
   #renews({ code }, refused) {
-    if (ENDED_CREDENTIALS.includes(code)) return this.dropCredentials()
-    // A node does not reveal whether a key is deleted or only lacks a permission.
-    if (code !== 'AccessDenied' || !refused) return false
+    const hasEnded = ENDED_CREDENTIALS.includes(code)
+    if (!hasEnded && code !== 'AccessDenied') return false
+    if (!refused || typeof this.#source !== 'function') return false
     if (refused !== this.#atHand) return true
+    if (hasEnded) return this.dropCredentials()
 
+    // A node does not reveal whether a key is deleted or only lacks a permission. So other calls
+    // keep the credentials until the function has returned new ones.
+    if (this.#isSuspect) return true
     if (performance.now() < this.#deniedAt + DENIED_RENEWAL_INTERVAL_MS) return false
     this.#deniedAt = performance.now()
-    return this.dropCredentials()
+    this.#isSuspect = true
+    return true
   }
 
   async #askAlone(endpoint, call, timeoutMs) {

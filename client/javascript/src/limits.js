@@ -7,6 +7,18 @@ export const TIMEOUT_SECONDS = 30
  * a node accepts.
  */
 export const UPLOAD_BYTES_PER_SECOND_MIN = 8 << 10
+/**
+ * The initial and smallest upload window. An upload is a call whose body has at least
+ * `UPLOAD_BYTES_PER_SECOND_MIN` bytes, and it waits in line while uploads in flight fill the window.
+ * The slowest link carries this many bytes within the default timeout of a first attempt.
+ */
+export const UPLOAD_WINDOW_BYTES_MIN = 128 << 10
+/**
+ * An upload that is delivered within this time can grow the window by its size, and any other
+ * upload halves the window. The window can double in one round, so twice this time must be well
+ * below the timeout of a first attempt.
+ */
+export const UPLOAD_TARGET_MS = 4_000
 /** How long a probe may take: long enough for one lost SYN. */
 export const PROBE_TIMEOUT_MS = 3_000
 /**
@@ -57,8 +69,8 @@ export const LEASE_SECONDS = 30
  */
 export const ATTEMPTS_MAX = 5
 /**
- * How many calls of a bucket are under way at once. Others wait in line. Calls on held leases have
- * a line of their own. Watches, polls and waiting takes do not count.
+ * How many calls of a bucket are under way at once. Others wait in line. Calls on held leases and
+ * uploads each have a line of their own. Watches, polls and waiting takes do not count.
  */
 export const CALLS_MAX = 100
 /** How many calls share a request. Further ones go into another. */

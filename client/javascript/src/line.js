@@ -1,17 +1,24 @@
 // Bounds the calls that are under way, because each may take a connection.
 
-import { CALLS_MAX } from './limits.js'
+import { utf8Length } from './encoding.js'
+import { CALLS_MAX, UPLOAD_TARGET_MS, UPLOAD_WINDOW_BYTES_MIN } from './limits.js'
 
 /** A semaphore. Calls enter in order, but retries first, because they have waited before. */
 export class Line {
   #admitted = new Set()
   #retries = new Set()
   #newcomers = new Set()
+  #window
 
-  /** Admits `ticket`, any object that stands for the call, unless it would have to wait. */
+  /** A line with an `UploadWindow` also limits the bytes of its calls. */
+  constructor(window = undefined) {
+    this.#window = window
+  }
+
+  /** Admits `ticket`, which is the call, unless it would have to wait. */
   tryEnter(ticket) {
-    const hasRoom = this.#admitted.size < CALLS_MAX
-    if (hasRoom) this.#admitted.add(ticket)
+    const hasRoom = this.#hasRoom()
+    if (hasRoom) this.#admit(ticket)
     return hasRoom
   }
 
@@ -34,7 +41,7 @@ export class Line {
       const admit = () => {
         stopWaiting()
         const hasTime = timeLeftMs() > 0
-        if (hasTime) this.#admitted.add(ticket)
+        if (hasTime) this.#admit(ticket)
         resolve(hasTime)
       }
       const abort = () => {
@@ -57,15 +64,65 @@ export class Line {
     })
   }
 
-  /** Does nothing unless `ticket` is admitted. */
-  leave(ticket) {
+  /**
+   * Frees the place of `ticket`, if it has one. `isDelivered` says that a node has received the
+   * whole body.
+   */
+  leave(ticket, isDelivered = false) {
     if (!this.#admitted.delete(ticket)) return
+    this.#window?.end(ticket, isDelivered)
+
     // A call whose time is up does not take the place.
-    while (this.#admitted.size < CALLS_MAX) {
+    while (this.#hasRoom()) {
       const [admitNext] = this.#retries.size ? this.#retries : this.#newcomers
       if (!admitNext) return
       admitNext()
     }
+  }
+
+  #hasRoom() {
+    return this.#admitted.size < CALLS_MAX && !this.#window?.isFull
+  }
+
+  #admit(ticket) {
+    this.#admitted.add(ticket)
+    this.#window?.begin(ticket)
+  }
+}
+
+/**
+ * Limits the bytes that concurrent uploads have in flight to what the link can carry.
+ *
+ * The timeout of an upload, and a node's minimum pace for a body, assume that the upload gets a fair
+ * part of the link. Without a limit, many uploads on a slow link would all time out together.
+ */
+export class UploadWindow {
+  #bytes = UPLOAD_WINDOW_BYTES_MIN
+  #bytesInFlight = 0
+  #uploads = new Map()
+
+  get isFull() {
+    return this.#bytesInFlight >= this.#bytes
+  }
+
+  begin(call) {
+    const bytes = utf8Length(call.body)
+    this.#uploads.set(call, { bytes, admittedAt: performance.now() })
+    this.#bytesInFlight += bytes
+  }
+
+  /** Removes an upload, and resizes the window. */
+  end(call, isDelivered) {
+    const { bytes, admittedAt } = this.#uploads.get(call)
+    if (!isDelivered || performance.now() - admittedAt > UPLOAD_TARGET_MS) {
+      this.#bytes = Math.max(Math.floor(this.#bytes / 2), UPLOAD_WINDOW_BYTES_MIN)
+    } else if (this.#bytesInFlight >= this.#bytes / 2) {
+      // A window that is mostly empty does not show what the link can carry.
+      this.#bytes += bytes
+    }
+
+    this.#uploads.delete(call)
+    this.#bytesInFlight -= bytes
   }
 }
 

@@ -2,7 +2,7 @@
 
 import { IDENTIFIED_WRITE, RECORDED_REFUSALS } from './call.js'
 import { OutcomeUnknown, Unavailable } from './errors.js'
-import { BACKOFF_MS, CALLS_MAX, STOP_GRACE_MS, WAIT_GRACE_MS } from './limits.js'
+import { BACKOFF_MS, STOP_GRACE_MS, WAIT_GRACE_MS } from './limits.js'
 import { after, backoff, pause } from './time.js'
 
 /** The `Wait` that a signal belongs to. Calls with that signal report their progress to it. */
@@ -115,7 +115,7 @@ class Wait {
 
   #timeoutError() {
     const why = this.#isInLine
-      ? `it stood in line behind ${CALLS_MAX} other calls`
+      ? 'it stood in line behind other calls of this bucket'
       : this.#lastError?.message ?? 'no answer'
     const message = `no node served the call within its wait: ${why}`
     const mayBeApplied = this.unsettledWrite || this.#wasEarlierCallUnsettled

@@ -10,9 +10,23 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Troupe accepts.
 pub const UPLOAD_BYTES_PER_S_MIN: u64 = 8 << 10;
 
-/// How long connecting (TCP and TLS) may take: long enough for one lost SYN on a slow link, which
+/// The initial and smallest upload window. An upload is a call whose body has at least
+/// [`UPLOAD_BYTES_PER_S_MIN`] bytes, and it waits in line while uploads in flight fill the window.
+/// The slowest link carries this many bytes within the default timeout of a first attempt.
+pub const UPLOAD_WINDOW_BYTES_MIN: usize = 128 << 10;
+
+/// An upload that is delivered within this time can grow the window by its size, and any other
+/// upload halves the window. The window can double in one round, so twice this time must be well
+/// below the timeout of a first attempt.
+pub const UPLOAD_TIME_TARGET: Duration = Duration::from_secs(4);
+
+/// How long connecting (DNS, TCP and TLS) may take: long enough for one lost SYN on a slow link, which
 /// is sent again after a second.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// For how long after its start the lookup of a host name can serve a new connection. A lookup may
+/// outlast several connect timeouts. After this time, the client starts another lookup.
+pub const LOOKUP_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The time that a poll may take beyond its poll timeout, for the round trip.
 pub const POLL_SLACK: Duration = Duration::from_secs(10);
@@ -32,8 +46,8 @@ pub const EVENTS_SILENCE_MAX: Duration = Duration::from_secs(45);
 /// spans the restart of a node.
 pub const ATTEMPTS_MAX: u32 = 5;
 
-/// How many calls of a client are under way at once. Others wait in line. Calls on held leases have
-/// a line of their own. Watches, polls and waiting takes do not count.
+/// How many calls of a client are under way at once. Others wait in line. Calls on held leases and
+/// uploads each have a line of their own. Watches, polls and waiting takes do not count.
 pub const CALLS_MAX: usize = 100;
 
 /// How many calls share a request: the most that a node accepts. Further ones go into another.

@@ -14,6 +14,7 @@ import random
 import ssl
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
 from functools import lru_cache, partial
@@ -37,6 +38,7 @@ from ._errors import (
 from ._http import Connection, Pool, TlsExpected
 from ._signals import reraise_if_from_handler
 from ._signing import Credentials, Signer, canonical_query, percent_encode
+from ._uploads import Upload, UploadLine
 
 T = TypeVar("T")
 
@@ -276,14 +278,22 @@ class Attempts:
         # The last attempt needs its share too: a write that is cut short has an unknown outcome.
         self.throttle = Throttle(time.monotonic() + deadline - self._share)
 
-    def admit(self, line: Line | None, progress: LineProgress) -> Steps[None]:
+    def admit(self, line: Line | Upload | None, progress: LineProgress) -> Steps[None]:
         """Waits for a place in the line, and raises if the deadline passes there."""
         queued_at = time.monotonic()
 
         def excused() -> float:
             return max(0, progress.latest() - queued_at)
 
-        has_given_up = yield Admit(line, lambda: max(0, self._ends_at + excused() - time.monotonic()))
+        def time_left() -> float:
+            return max(0, self._ends_at + excused() - time.monotonic())
+
+        if isinstance(line, Upload):
+            # The operation may still have the place of an earlier call, such as the read of an `update`.
+            yield Admit(None, time_left)
+            has_given_up = not (yield from line.enter(time_left))
+        else:
+            has_given_up = yield Admit(line, time_left)
         if has_given_up:
             raise Unavailable("no node has answered in time, and the call was still in line behind others")
 
@@ -332,6 +342,10 @@ class Attempts:
             return self.was_received or knows_cluster or has_attempts
         return has_attempts and not (self.unknown and self._call.safety is Safety.SINGLE_WRITE)
 
+    def cutoff(self) -> float:
+        """Returns when a step that begins now must end: at the deadline, but not before `ATTEMPT_TIMEOUT_MIN`."""
+        return max(self._ends_at, time.monotonic() + limits.ATTEMPT_TIMEOUT_MIN)
+
     def remaining(self) -> float:
         """Seconds until the deadline of the call."""
         return max(0, self._ends_at - time.monotonic())
@@ -364,7 +378,6 @@ class Caller:
         self.bucket = arguments.key("the bucket's name", bucket)
         if "://" in bucket:
             raise InvalidRequest("the bucket's name is a URL: open that with `from_url`")
-        self.credentials = CredentialSource(credentials)
         self._endpoints = [Endpoint(text, tls) for text in arguments.elements("endpoints", endpoints)]
         if not self._endpoints:
             raise InvalidRequest("a bucket needs at least one endpoint")
@@ -373,12 +386,14 @@ class Caller:
         self._survey_pause = limits.SILENCE_MAX
         self._region = arguments.key("region", region)
         self._timeout = arguments.seconds("timeout", timeout)
+        self.credentials = CredentialSource(credentials, self._timeout)
         self._deadline = arguments.seconds("deadline", deadline)
         if self._deadline > limits.DEADLINE_MAX:
             raise InvalidRequest("deadline must be at most ten minutes: a cluster forgets a request id after that")
         # Once a node has answered, a refused connection is an outage, and not a wrong address.
         self._knows_cluster = False
         self._progress = LineProgress()
+        self._uploads = UploadLine()
         self._clock_offset = 0.0
         # Kept apart, so that the `Date` of a proxy with a wrong clock spoils no signature.
         self._date_offset = 0.0
@@ -411,11 +426,12 @@ class Caller:
 
             # An upload on a slow link can look like a frozen node, so after a failure it gets its time.
             stays = call.upload_time if attempts.failures else 0
-            with (yield from self._send(endpoint, call, attempts.timeout(), stays)) as connection:
+            with (yield from self._send(endpoint, call, attempts.timeout(), stays, attempts.cutoff())) as connection:
                 answer = yield from read_answer(call, connection, self._progress)
                 return self._accept(call, answer, parse)
 
-        return self._repeat(call, attempt)
+        is_upload = call.upload_time and call.line is Line.USUAL and not call.waits
+        return self._upload(call, attempt) if is_upload else self._repeat(call, attempt)
 
     def open_stream(self, call: Call) -> Steps[tuple[Endpoint, Connection]]:
         """Makes a call, and leaves the body of its successful answer unread."""
@@ -470,18 +486,32 @@ class Caller:
         may_move = len(self._endpoints) > 1 and call.safety in MOVABLE and call is not PROBE
         return partial(self._is_frozen, endpoint, call, time.monotonic() + stays) if may_move else None
 
-    def _repeat(self, call: Call, attempt: Callable[[Endpoint, Attempts], Steps[T]]) -> Steps[T]:
+    def _upload(self, call: Call, attempt: Callable[[Endpoint, Attempts], Steps[T]]) -> Steps[T]:
+        """Makes a call that waits in the line of uploads."""
+        if self._uploads.is_inherited:
+            self._uploads = UploadLine()
+        upload = Upload(self._uploads, len(call.body))
+        try:
+            result = yield from self._repeat(call, attempt, upload)
+            upload.leave(is_delivered=True)
+            return result
+        finally:
+            upload.leave()
+
+    def _repeat(
+        self, call: Call, attempt: Callable[[Endpoint, Attempts], Steps[T]], upload: Upload | None = None
+    ) -> Steps[T]:
         """`attempt` sends one copy of the call."""
         # A call that waits for a change gives up the place of an earlier one, such as the refused claim of a lock.
-        line = None if call.waits else call.line
+        line = upload or (None if call.waits else call.line)
         attempts = Attempts(call, self._timeout, call.deadline or self._deadline)
         # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
         yield from attempts.admit(line, self._progress)
-        # Each pause gives up the place, also one for the credentials of a probe.
+        # Each pause gives up the place.
         may_have_paused = False
         if self._is_survey_due():
-            yield from self._survey()
-            may_have_paused = True
+            with suppress(Unavailable):
+                yield from bounded(self._survey(), attempts.cutoff(), Unavailable)
 
         self._identify(call, attempts)
         if call.upload_time:
@@ -517,9 +547,13 @@ class Caller:
                         if type(refusal) in corrected or not self._correct(refusal, credentials, attempts):
                             raise
                         corrected.add(type(refusal))
+                        if refusal.code == "AccessDenied":
+                            credentials = yield from self.credentials.get(attempts.timeout(), was_refused=True)
                     self._identify(call, attempts)
             except K2VError as error:
                 attempts.withdraw_if_refused(error)
+                if upload:
+                    upload.leave(is_delivered=isinstance(error, PreconditionFailed))
                 may_have_paused = True
                 if (yield from attempts.throttle.wait_out(error)):
                     continue
@@ -562,8 +596,10 @@ class Caller:
         if silence <= limits.SILENCE_MAX or can_leave:
             return endpoint
         timeout = min(limits.SILENCE_MAX * (attempts.failures + 1), limits.CONNECT_TIMEOUT, attempts.timeout())
-        answering = yield from self._find_answering(endpoint, timeout)
-        if not answering and not is_movable:
+        answering = None
+        with suppress(Unavailable):
+            answering = yield from bounded(self._find_answering(endpoint, timeout), attempts.cutoff(), Unavailable)
+        if not answering and not (is_movable and attempts.remaining()):
             raise Unavailable(f"neither {endpoint.origin} nor another endpoint answers: {endpoint.probe_failure}")
         return answering or endpoint
 
@@ -639,10 +675,13 @@ class Caller:
                 self._progress.note_service()
         return in_answer(answer.headers, error)
 
-    def _send(self, endpoint: Endpoint, call: Call, timeout: float, stays: float = 0) -> Steps[Connection]:
+    def _send(
+        self, endpoint: Endpoint, call: Call, timeout: float, stays: float = 0, cutoff: float = math.inf
+    ) -> Steps[Connection]:
         """Returns a connection on which the head of the answer has arrived.
 
-        The node may be silent for `timeout`. For `stays`, the call does not leave it for another.
+        The node may be silent for `timeout`. For `stays`, the call does not leave it for another. The lookup of
+        the host and the connection must be done at `cutoff`, and the time that they take can shorten `timeout`.
         """
         credentials = self.credentials.held or (yield from self.credentials.get(min(self._timeout, timeout)))
         if call.is_bound_to_key and credentials.access_key_id != call.access_key_id:
@@ -654,11 +693,13 @@ class Caller:
         if call.traceparent:
             headers["traceparent"] = call.traceparent
 
+        connecting = endpoint.pool.acquire(min(self._timeout, timeout, limits.CONNECT_TIMEOUT))
         try:
-            connection = yield from endpoint.pool.acquire(min(self._timeout, timeout, limits.CONNECT_TIMEOUT))
+            connection = yield from bounded(connecting, cutoff, TimeoutError)
         except OSError as error:
             raise _broken(endpoint, call, error, was_sent=False) from error
 
+        timeout = min(timeout, max(cutoff - time.monotonic(), limits.ATTEMPT_TIMEOUT_MIN))
         connection.is_frozen = self.watchdog(endpoint, call, stays)
         if call.unsettled:
             call.unsettled.request_id = call.request_id

@@ -39,8 +39,22 @@ CONNECT_TURNS = (0.25, 1.0)
 UPLOAD_BYTES_PER_SECOND_MIN = 8 << 10
 """Timeout and deadline grow by the time that a request's body takes at this pace, the slowest that a node accepts."""
 
-CREDENTIALS_PAUSE = 0.02
-"""How often a call looks whether another one has got new credentials."""
+UPLOAD_WINDOW_BYTES_MIN = 128 << 10
+"""The initial and smallest upload window.
+
+An upload is a call whose body has at least `UPLOAD_BYTES_PER_SECOND_MIN` bytes, and it waits in line while uploads in
+flight fill the window. The slowest link carries this many bytes within the default timeout of a first attempt.
+"""
+
+UPLOAD_TIME_TARGET = 4.0
+"""An upload that is delivered within this time can grow the window by its size. Any other upload halves the window.
+
+The window can double in one round, so twice this time must be well below the timeout of a first attempt.
+"""
+
+LOOKUP_AGE_MAX = 60.0
+"""For how long after its start the lookup of a host name can serve a new connection. A lookup may outlast several
+attempts. After this time, the client starts another lookup."""
 
 DENIED_RENEWAL_INTERVAL = 10.0
 """`AccessDenied` has the function for credentials asked again at most once in this time. The cause may be a key that
@@ -49,7 +63,7 @@ was replaced, but a caller who is rightly denied must not flood the backend."""
 CALLS_MAX = 100
 """How many calls of an `AsyncBucket` are under way at once. Others wait in line. Watches and polls do not count.
 
-Calls on held leases have a line of their own. It is also how many idle connections are kept for each endpoint.
+Calls on held leases and uploads each have a line of their own. Each endpoint also keeps this many idle connections.
 """
 
 PIPELINE_ENTRIES_MIN = 2

@@ -6,6 +6,7 @@
 
 use std::pin::pin;
 
+use futures_util::FutureExt;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -15,6 +16,7 @@ use crate::call::{Call, Line};
 use crate::client::K2vClient;
 use crate::client::deadline::Deadline;
 use crate::client::renewal::{AttemptRules, Attempted};
+use crate::client::uploads::{UploadLine, UploadPlace};
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::Error;
 use crate::{limits, outage, trace};
@@ -23,6 +25,15 @@ use crate::{limits, outage, trace};
 pub(super) struct Lines {
     usual: Semaphore,
     leases: Semaphore,
+    uploads: UploadLine,
+}
+
+/// What an attempt holds while it is under way.
+enum Place<'a> {
+    Call {
+        _permit: Option<SemaphorePermit<'a>>,
+    },
+    Upload(UploadPlace<'a>),
 }
 
 impl Lines {
@@ -30,7 +41,20 @@ impl Lines {
         Self {
             usual: Semaphore::new(limits::CALLS_MAX),
             leases: Semaphore::new(limits::CALLS_MAX),
+            uploads: UploadLine::new(),
         }
+    }
+
+    /// Waits for a place in the call's line.
+    async fn enter(&self, call: &Call) -> Place<'_> {
+        let permit = match (call.held, call.line) {
+            // A call that waits for a change would keep the others out.
+            (Some(_), _) => None,
+            (None, Line::Leases) => self.leases.acquire().await.ok(),
+            (None, Line::Usual) if call.upload_time().is_zero() => self.usual.acquire().await.ok(),
+            (None, Line::Usual) => return Place::Upload(self.uploads.enter(call.body.len()).await),
+        };
+        Place::Call { _permit: permit }
     }
 }
 
@@ -51,10 +75,16 @@ impl K2vClient {
         let call = call.clone();
         let queued = *deadline;
         let attempt = Box::pin(async move {
-            let (_place, admitted) = client.take_place(&call, queued).await?;
+            let (place, admitted) = client.take_place(&call, queued).await?;
             let attempted = client
                 .attempt_signed(call, rules, admitted, may_share)
                 .await;
+            if let (Place::Upload(upload), Ok(Attempted { answer, .. })) = (place, &attempted)
+                && matches!(answer, Ok(_) | Err(Error::PreconditionFailed(_)))
+            {
+                upload.leave_delivered();
+            }
+
             // The endpoint borrows from this task's client, so it leaves the task as an index.
             let parts = attempted.map(
                 |Attempted {
@@ -101,28 +131,22 @@ impl K2vClient {
         &self,
         call: &Call,
         deadline: Deadline,
-    ) -> Result<(Option<SemaphorePermit<'_>>, Deadline), Error> {
-        let line = match (call.held, call.line) {
-            // A call that waits for a change would keep the others out.
-            (Some(_), _) => return Ok((None, deadline)),
-            (None, Line::Usual) => &self.inner.lines.usual,
-            (None, Line::Leases) => &self.inner.lines.leases,
-        };
-        if let Ok(place) = line.try_acquire() {
-            return Ok((Some(place), deadline));
+    ) -> Result<(Place<'_>, Deadline), Error> {
+        // One future for all rounds, so that the call keeps its position.
+        let mut turn = pin!(self.inner.lines.enter(call));
+        if let Some(place) = turn.as_mut().now_or_never() {
+            return Ok((place, deadline));
         }
 
         let queued_at = Instant::now();
         let current = || deadline.in_line(queued_at, &self.inner.progress);
-        // One future for all rounds, so that the call keeps its position.
-        let mut turn = pin!(line.acquire());
         loop {
             let place = timeout(current().time_left(), &mut turn).await;
             if current().time_left().is_zero() {
                 return Err(Error::Busy);
             }
             if let Ok(place) = place {
-                return Ok((place.ok(), current()));
+                return Ok((place, current()));
             }
         }
     }

@@ -9,6 +9,7 @@ mod probe;
 mod renewal;
 mod response;
 mod send;
+mod uploads;
 
 pub use builder::ClientBuilder;
 pub(crate) use response::CallResponse;

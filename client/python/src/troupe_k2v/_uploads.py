@@ -1,0 +1,95 @@
+"""Limits the bytes that concurrent uploads have in flight to what the link can carry.
+
+The timeout of an upload, and a node's minimum pace for a body, assume that the upload gets a fair part of the link.
+Without a limit, many uploads on a slow link would all time out together.
+"""
+
+import os
+import threading
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from concurrent.futures import Future
+
+from . import _limits as limits
+from ._effects import Join, Steps
+from ._signals import reraise_if_from_handler
+
+
+class Upload:
+    """The ticket of one call in an `UploadLine`."""
+
+    def __init__(self, line: "UploadLine", size: int) -> None:
+        self.line = line
+        self.size = size
+
+    def enter(self, time_left: Callable[[], float]) -> Steps[bool]:
+        """Waits until the upload may start. Returns false if `time_left` reaches zero first."""
+        turn = self.line.join(self)
+        if turn.done():
+            return True
+        while not turn.done() and (seconds := time_left()):
+            try:
+                yield Join(turn, seconds)
+            except TimeoutError as error:
+                # Progress of other calls may have extended the time.
+                reraise_if_from_handler(error)
+        return turn.done() and time_left() > 0
+
+    def leave(self, is_delivered: bool = False) -> None:
+        """Leaves the line, if the upload is in it. `is_delivered` says that a node has received the whole body."""
+        self.line.remove(self, is_delivered)
+
+
+class UploadLine:
+    """The line in which uploads wait until the window has room. All threads and event loops of a process share it."""
+
+    def __init__(self) -> None:
+        self._process = os.getpid()
+        # Reentrant, because a signal handler or the garbage collector may end a call at any moment.
+        self._lock = threading.RLock()
+        self._window = limits.UPLOAD_WINDOW_BYTES_MIN
+        self._waiting = OrderedDict[Upload, Future[None]]()
+        self._admitted_at: dict[Upload, float] = {}
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process is a fork of the line's owner, whose uploads will never end here."""
+        return self._process != os.getpid()
+
+    def join(self, upload: Upload) -> Future[None]:
+        """Adds an upload, unless it is in flight. The future is done when the upload may start."""
+        turn = Future[None]()
+        with self._lock:
+            if upload in self._admitted_at:
+                turn.set_result(None)
+            else:
+                self._waiting[upload] = turn
+                self._admit_waiting()
+        return turn
+
+    def remove(self, upload: Upload, is_delivered: bool) -> None:
+        """Removes an upload, and resizes the window if the upload was in flight."""
+        if self.is_inherited:
+            return
+        with self._lock:
+            self._waiting.pop(upload, None)
+            was_half_full = self._bytes_in_flight() >= self._window // 2
+            if (admitted_at := self._admitted_at.pop(upload, None)) is None:
+                return
+
+            if not is_delivered or time.monotonic() - admitted_at > limits.UPLOAD_TIME_TARGET:
+                self._window = max(self._window // 2, limits.UPLOAD_WINDOW_BYTES_MIN)
+            elif was_half_full:
+                # A window that is mostly empty does not show what the link can carry.
+                self._window += upload.size
+            self._admit_waiting()
+
+    def _bytes_in_flight(self) -> int:
+        return sum(upload.size for upload in list(self._admitted_at))
+
+    def _admit_waiting(self) -> None:
+        while self._bytes_in_flight() < self._window and len(self._admitted_at) < limits.CALLS_MAX and self._waiting:
+            upload, turn = self._waiting.popitem(last=False)
+            self._admitted_at[upload] = time.monotonic()
+            turn.set_result(None)

@@ -1,0 +1,132 @@
+//! Limits the bytes that concurrent uploads have in flight to what the link can carry.
+//!
+//! The timeout of an upload, and a node's minimum pace for a body, assume that the upload gets a
+//! fair part of the link. Without a limit, many uploads on a slow link would all time out together.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::limits;
+
+/// The line in which uploads wait until the window has room.
+#[derive(Debug)]
+pub(super) struct UploadLine(Mutex<State>);
+
+impl UploadLine {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(State {
+            window_bytes: limits::UPLOAD_WINDOW_BYTES_MIN,
+            bytes_in_flight: 0,
+            next_ticket: 0,
+            waiting: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+        }))
+    }
+
+    /// Waits until an upload of `bytes` may start. Uploads start in the order of their arrival.
+    pub(super) async fn enter(&self, bytes: usize) -> UploadPlace<'_> {
+        let (wake, turn) = oneshot::channel();
+        let place = UploadPlace {
+            line: self,
+            ticket: self.state().join(Waiting { bytes, wake }),
+            is_delivered: false,
+        };
+        // This cannot fail, because only dropping `place` discards the sender.
+        _ = turn.await;
+        place
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The place of one attempt in the line. Dropping the place frees it and resizes the window.
+pub(super) struct UploadPlace<'a> {
+    line: &'a UploadLine,
+    ticket: u64,
+    is_delivered: bool,
+}
+
+impl UploadPlace<'_> {
+    /// Frees the place after an answer which proves that a node has received the whole body.
+    pub(super) fn leave_delivered(mut self) {
+        self.is_delivered = true;
+    }
+}
+
+impl Drop for UploadPlace<'_> {
+    fn drop(&mut self) {
+        self.line.state().remove(self.ticket, self.is_delivered);
+    }
+}
+
+#[derive(Debug)]
+struct State {
+    /// An upload starts only while fewer bytes than this are in flight.
+    window_bytes: usize,
+    bytes_in_flight: usize,
+    next_ticket: u64,
+    waiting: BTreeMap<u64, Waiting>,
+    in_flight: BTreeMap<u64, InFlight>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    bytes: usize,
+    wake: oneshot::Sender<()>,
+}
+
+#[derive(Debug)]
+struct InFlight {
+    bytes: usize,
+    admitted_at: Instant,
+}
+
+impl State {
+    /// Adds an upload to the line, and returns its ticket.
+    fn join(&mut self, upload: Waiting) -> u64 {
+        let ticket = self.next_ticket;
+        self.next_ticket += 1;
+        self.waiting.insert(ticket, upload);
+        self.admit_waiting();
+        ticket
+    }
+
+    /// Removes an upload, and resizes the window if the upload was in flight.
+    fn remove(&mut self, ticket: u64, is_delivered: bool) {
+        self.waiting.remove(&ticket);
+        let Some(upload) = self.in_flight.remove(&ticket) else {
+            return;
+        };
+
+        if !is_delivered || upload.admitted_at.elapsed() > limits::UPLOAD_TIME_TARGET {
+            self.window_bytes = (self.window_bytes / 2).max(limits::UPLOAD_WINDOW_BYTES_MIN);
+        } else if self.bytes_in_flight >= self.window_bytes / 2 {
+            // A window that is mostly empty does not show what the link can carry.
+            self.window_bytes += upload.bytes;
+        }
+
+        self.bytes_in_flight -= upload.bytes;
+        self.admit_waiting();
+    }
+
+    /// Fills the window at once, without waiting for the uploads' tasks to run. Otherwise uploads
+    /// that end together would find the window mostly empty, and would not grow it.
+    fn admit_waiting(&mut self) {
+        while self.bytes_in_flight < self.window_bytes
+            && self.in_flight.len() < limits::CALLS_MAX
+            && let Some((ticket, Waiting { bytes, wake })) = self.waiting.pop_first()
+        {
+            let admitted_at = Instant::now();
+            self.in_flight
+                .insert(ticket, InFlight { bytes, admitted_at });
+            self.bytes_in_flight += bytes;
+            // If the upload was just cancelled, dropping its place removes it.
+            _ = wake.send(());
+        }
+    }
+}
