@@ -1,6 +1,6 @@
 # Alerts for Prometheus. What each means and what to do: docs/reference/metrics.md, "Alerts".
 # Each cluster needs a job of its own. Every rule goes by that label, so a healthy cluster hides no other's trouble.
-# Garage also exports the metrics whose names lack the prefix `troupe_`. A rule that uses such a metric selects
+# Garage also exports the metrics whose names do not start with "troupe". A rule that uses such a metric selects
 # Troupe's nodes with `and on (job, instance) troupe_shards_ok`.
 groups:
   - name: troupe
