@@ -57,6 +57,19 @@ fn a_compacted_store_holds_what_it_held_in_a_shorter_file() {
 
 #[test]
 fn no_file_holds_a_deleted_value_after_a_compaction() {
+    for restart in [None, Some(Restart::Clean), Some(Restart::Crash)] {
+        check_that_a_compaction_erases_a_deleted_value(restart);
+    }
+}
+
+/// How the store is restarted between a deletion and the compaction.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Restart {
+    Clean,
+    Crash,
+}
+
+fn check_that_a_compaction_erases_a_deleted_value(restart: Option<Restart>) {
     const SECRET: &[u8] = b"to be forgotten";
     let dir = tempfile::tempdir().unwrap();
     let holds_secret = |name: &str| {
@@ -64,24 +77,39 @@ fn no_file_holds_a_deleted_value_after_a_compaction() {
         bytes.windows(SECRET.len()).any(|window| window == SECRET)
     };
     let mut model = Model::default();
-    let store = open_journalled(dir.path(), 1);
+    let mut store = open_journalled(dir.path(), 1);
+
+    // A restart moves the journal's write position back to the start. This record keeps the secret
+    // beyond everything that is written after the restart.
+    commit(&store, &[model.put("p", "filler", Some(&[1; 50_000]))]);
     for value in [Some(SECRET), None] {
         commit(&store, &[model.put("p", "gone", value)]);
         store.checkpoint().unwrap();
     }
-    assert!(holds_secret("data.mdb") && holds_secret("journal"));
+    assert!(holds_secret("data.mdb"));
+
+    if let Some(restart) = restart {
+        if restart == Restart::Clean {
+            store.close_clean().unwrap();
+        }
+        drop(store);
+        store = open_journalled(dir.path(), 2);
+    }
+    assert!(holds_secret("journal"), "restart: {restart:?}");
 
     while !store.tree().compact_step().unwrap().is_complete {}
     commit(&store, &[model.put("p", "kept", Some(b"1"))]);
     store.close_clean().unwrap();
     drop(store);
-    assert!(!holds_secret("data.mdb") && !holds_secret("journal"));
+    for file in ["data.mdb", "journal"] {
+        assert!(!holds_secret(file), "{file}, restart: {restart:?}");
+    }
 
     // The erased journal still takes a write through a crash.
-    let store = open_journalled(dir.path(), 2);
+    let store = open_journalled(dir.path(), 3);
     commit(&store, &[model.put("p", "later", Some(b"2"))]);
     drop(store);
-    model.check(&open_journalled(dir.path(), 3));
+    model.check(&open_journalled(dir.path(), 4));
 }
 
 #[test]
