@@ -24,6 +24,7 @@ export class Exchange {
   #transport
   #abort = () => this.close()
   #releaseSlot
+  #isClosed = false
 
   constructor(endpoint, call, { target, headers, timeoutMs, isFrozen }) {
     this.endpoint = endpoint
@@ -90,13 +91,17 @@ export class Exchange {
   failure(call, cause) {
     const { origin } = this.endpoint
     const why = cause.cause?.reason || cause.cause?.message || cause.message
-    const advice = !this.response && adviceIfUnsent(cause, this.endpoint)
+    // A request that is still open could get its connection later.
+    const isUnsent = this.#isClosed && !this.mayBeSent
+    const advice = !this.response &&
+      (adviceIfUnsent(cause, this.endpoint) ?? (isUnsent && ADVICE.address))
     return advice
       ? new Unavailable(`nothing was sent to ${origin}: ${advice} (${why})`, { cause })
       : lost(call, `${origin} did not answer: ${why}`, { cause })
   }
 
   close() {
+    this.#isClosed = true
     this.#transport?.abort()
     this.#finish()
   }

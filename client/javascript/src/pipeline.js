@@ -194,8 +194,13 @@ class Pipeline {
     const timeoutMs = Math.min(...open.map((entry) => entry.timeoutMs))
     this.#timer = setTimeout(() => {
       const cause = new Error(`silent for ${timeoutMs} ms`)
+      // A request without a connection ends for all its entries. Otherwise the overdue entries
+      // could still be sent, and their outcome would be unknown.
+      const isUnsent = !this.#exchange.mayBeSent
+      if (isUnsent) this.#exchange.close()
       for (const entry of open) {
-        if (entry.timeoutMs === timeoutMs) entry.reject(this.#exchange.failure(entry.call, cause))
+        const hasFailed = isUnsent || entry.timeoutMs === timeoutMs
+        if (hasFailed) entry.reject(this.#exchange.failure(entry.call, cause))
       }
       this.#closeIfAbandoned()
       this.#awaitSilence(timeoutMs)

@@ -8,7 +8,7 @@ import { test } from 'node:test'
 import { promisify } from 'node:util'
 import { Worker } from 'node:worker_threads'
 import { gzipSync } from 'node:zlib'
-import { OutcomeUnknown, Unavailable } from 'troupe-k2v'
+import { Bucket, OutcomeUnknown, Unavailable } from 'troupe-k2v'
 import { bucketAt, ITEM_HEADERS, serving } from './server.js'
 
 const USES_FETCH = Boolean(globalThis.Deno) || !process.getBuiltinModule
@@ -28,6 +28,21 @@ test('a write to the only endpoint was certainly not applied if its connection i
   const items = bucketAt(closedPort).partition('p')
   const writes = [items.create('a', '1'), items.incr('b'), items.incr('c')]
   await Promise.all(writes.map((write) => assert.rejects(write, Unavailable)))
+})
+
+test('connections share one lookup, and a write that waits for it is not sent', {
+  skip: USES_FETCH,
+}, async (context) => {
+  const { mock } = context.mock.method(process.getBuiltinModule('dns'), 'lookup', () => {})
+  const items = new Bucket({
+    bucket: 'b',
+    endpoints: 'http://silent.invalid',
+    credentials: { accessKeyId: 'id', secretAccessKey: 'secret' },
+    deadlineSeconds: 1,
+  }).partition('p')
+  const writes = [items.insert('a', '1'), items.create('b', '1'), items.incr('c'), items.incr('d')]
+  await Promise.all(writes.map((write) => assert.rejects(write, Unavailable)))
+  assert.equal(mock.callCount(), 1)
 })
 
 test('a long answer arrives whole, also compressed, and a damaged one is lost', async () => {

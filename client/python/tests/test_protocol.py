@@ -331,6 +331,40 @@ class Protocol(unittest.TestCase):
 
         asyncio.run(take_twice())
 
+    def test_calls_share_one_lookup_which_outlasts_their_deadline(self) -> None:
+        address = self.serve(lambda _: [OK, EMPTY_TAKE])
+        addresses = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", int(address.partition(":")[2])))]
+        answers, threads = threading.Event(), []
+        self.addCleanup(answers.set)
+
+        def look_up(*_: object, **__: object) -> object:
+            threads.append(threading.current_thread())
+            answers.wait()
+            return addresses
+
+        async def write_many() -> None:
+            items = k2v.AsyncBucket("b", "http://node", KEY, deadline=0.1)["p"]
+            errors = await asyncio.gather(*[items.set("a", "1") for _ in range(50)], return_exceptions=True)
+            self.assertEqual({type(error) for error in errors}, {k2v.Unavailable})
+
+        self.enterContext(mock.patch("socket.getaddrinfo", look_up))
+        self.enterContext(mock.patch("troupe_k2v._limits.ATTEMPT_TIMEOUT_MIN", 0.1))
+        asyncio.run(write_many())
+        bucket = k2v.Bucket("b", "http://node", KEY, deadline=0.1)
+        for _ in range(3):
+            self.assertRaisesRegex(k2v.Unavailable, "nothing was sent", bucket["p"].set, "a", "1")
+
+        # A result that arrives while no call waits serves the next connection, and no later connection.
+        while len(threads) < 2:
+            time.sleep(0.01)
+        answers.set()
+        for thread in threads:
+            thread.join()
+        self.enterContext(mock.patch("troupe_k2v._limits.ATTEMPT_TIMEOUT_MIN", 60))
+        for lookups in (2, 3):
+            self.assertEqual(bucket["p"].take(), [])
+            self.assertEqual(len(threads), lookups)
+
     def test_the_limit_of_open_files_is_named(self) -> None:
         items = self.answered_by(lambda _: [OK, EMPTY_TAKE])
         with mock.patch.object(socket.socket, "connect", side_effect=OSError(errno.EMFILE, "")):

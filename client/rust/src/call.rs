@@ -17,6 +17,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method};
 use serde::Serialize;
 use serde_json::json;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -66,6 +67,8 @@ pub struct Call {
     /// The request id that all copies of this write share. The first copy that leaves the line
     /// creates the id, because an id contains its time and would otherwise expire in a long line.
     pub(crate) id: Option<Arc<OnceLock<String>>>,
+    /// Whether the present attempt has been handed to a connection or to a pipeline.
+    pub(crate) may_be_sent: Arc<AtomicBool>,
     /// What signs the present attempt. Without one, the client's current credentials do.
     pub(crate) signer: Option<Arc<Signer>>,
     /// The access key of a copy that may have been applied. A request id belongs to one key, so the
@@ -480,6 +483,7 @@ impl Call {
             is_probe: false,
             repeated_id: None,
             id: None,
+            may_be_sent: Arc::default(),
             signer: None,
             bound_key_id: None,
         }

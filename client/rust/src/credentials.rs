@@ -21,6 +21,7 @@ use crate::sign::Signer;
 /// other clients and `troupe key delegate` name them.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct Credentials {
     /// The id of the access key.
     pub access_key_id: String,
@@ -31,6 +32,17 @@ pub struct Credentials {
 }
 
 impl Credentials {
+    /// Creates the credentials of an access key. For temporary credentials, also set
+    /// [`session_token`](Self::session_token).
+    #[must_use]
+    pub fn new(access_key_id: impl Into<String>, secret_access_key: impl Into<String>) -> Self {
+        Self {
+            access_key_id: access_key_id.into(),
+            secret_access_key: secret_access_key.into(),
+            session_token: None,
+        }
+    }
+
     /// When temporary credentials end, as their session token says. `None` for an access key.
     #[must_use]
     pub fn expires_at(&self) -> Option<SystemTime> {
@@ -107,6 +119,15 @@ impl fmt::Debug for Provider {
     }
 }
 
+/// Which credentials a request can use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// The current credentials, even if another request got `AccessDenied` with them.
+    Any,
+    /// The request was refused, so it waits for the renewal that the refusal has caused.
+    Renewed,
+}
+
 #[derive(Debug)]
 pub(crate) enum CredentialSource {
     Fixed(Arc<Signer>),
@@ -129,13 +150,14 @@ impl CredentialSource {
     pub(crate) fn held(&self) -> Option<Arc<Signer>> {
         match self {
             Self::Fixed(signer) => Some(Arc::clone(signer)),
-            Self::Renewable(renewable) => renewable.held(),
+            Self::Renewable(renewable) => renewable.held(Need::Any),
         }
     }
 
     /// The signer. It waits for the function for at most `time_left`. `now` tells the server's time.
     pub(crate) async fn get(
         &self,
+        need: Need,
         time_left: Duration,
         now: impl FnOnce() -> SystemTime,
     ) -> Result<Arc<Signer>, Error> {
@@ -143,12 +165,12 @@ impl CredentialSource {
             Self::Fixed(signer) => return Ok(Arc::clone(signer)),
             Self::Renewable(renewable) => renewable,
         };
-        if let Some(signer) = renewable.held() {
+        if let Some(signer) = renewable.held(need) {
             return Ok(signer);
         }
 
         // In a task, so that a call that is dropped or not polled holds up no other.
-        let asking = tokio::spawn(Arc::clone(renewable).ask(Instant::now(), now()));
+        let asking = tokio::spawn(Arc::clone(renewable).ask(need, Instant::now(), now()));
         match timeout(time_left, asking).await {
             Ok(Ok(outcome)) => outcome.map_err(CredentialsError::into_error),
             Ok(Err(panic)) => Err(Error::NoCredentials(panic.into())),
@@ -157,7 +179,7 @@ impl CredentialSource {
     }
 
     /// Has the function asked again if `error` may mean that the `refused` credentials have ended.
-    /// Returns whether the next request gets other ones.
+    /// Returns whether the request should be repeated with [`Need::Renewed`].
     pub(crate) fn renew_after(&self, error: &Error, refused: &Arc<Signer>) -> bool {
         let (Self::Renewable(renewable), Error::AccessDenied(remote)) = (self, error) else {
             return false;
@@ -170,18 +192,20 @@ impl CredentialSource {
 
         match remote.code.as_str() {
             "ExpiredToken" | "RevokedToken" | "AccessDenied" if !is_current => return true,
-            "ExpiredToken" | "RevokedToken" => {}
-            // A node does not reveal whether a key is deleted or only lacks a permission.
+            "ExpiredToken" | "RevokedToken" => state.held = None,
+            // A node does not reveal whether a key is deleted or only lacks a permission. So other
+            // calls keep the credentials until the function has returned new ones.
+            "AccessDenied" if state.is_suspect => {}
             "AccessDenied" => {
                 let is_recent = |at: Instant| at.elapsed() < limits::DENIED_RENEWAL_INTERVAL;
                 if state.denied_at.is_some_and(is_recent) {
                     return false;
                 }
                 state.denied_at = Some(Instant::now());
+                state.is_suspect = true;
             }
             _ => return false,
         }
-        state.held = None;
         true
     }
 }
@@ -201,6 +225,8 @@ struct State {
     held: Option<Held>,
     /// When `AccessDenied` last had the credentials renewed.
     denied_at: Option<Instant>,
+    /// Whether the held credentials got `AccessDenied`, and their renewal has not succeeded yet.
+    is_suspect: bool,
 }
 
 #[derive(Debug)]
@@ -211,8 +237,11 @@ struct Held {
 }
 
 impl Renewable {
-    fn held(&self) -> Option<Arc<Signer>> {
+    fn held(&self, need: Need) -> Option<Arc<Signer>> {
         let state = self.state();
+        if need == Need::Renewed && state.is_suspect {
+            return None;
+        }
         let held = state.held.as_ref()?;
         let is_due = held.renew_at.is_some_and(|at| at <= Instant::now());
         (!is_due).then(|| Arc::clone(&held.signer))
@@ -222,11 +251,12 @@ impl Renewable {
     /// server's time at `wanted_at`.
     async fn ask(
         self: Arc<Self>,
+        need: Need,
         wanted_at: Instant,
         server_time: SystemTime,
     ) -> Result<Arc<Signer>, CredentialsError> {
         let mut last_failure = self.asking.lock().await;
-        if let Some(signer) = self.held() {
+        if let Some(signer) = self.held(need) {
             return Ok(signer);
         }
         if let Some((_, failure)) = last_failure.as_ref().filter(|(at, _)| *at > wanted_at) {
@@ -238,6 +268,9 @@ impl Renewable {
             self.keep(&credentials, server_time + wanted_at.elapsed())
         };
         let outcome = outcome.await;
+        if outcome.as_ref().is_err_and(|failure| failure.is_denial) {
+            self.state().held = None;
+        }
         *last_failure = outcome
             .as_ref()
             .err()
@@ -263,7 +296,9 @@ impl Renewable {
             let life = end.duration_since(now).ok()?;
             Instant::now().checked_add(life.checked_sub(limits::CREDENTIALS_MARGIN)?)
         });
-        self.state().held = Some(Held {
+        let mut state = self.state();
+        state.is_suspect = false;
+        state.held = Some(Held {
             signer: Arc::clone(&signer),
             renew_at,
         });

@@ -24,6 +24,7 @@ use tower_service::Service;
 
 use crate::error::{InvalidArgument, Source};
 use crate::limits;
+use crate::resolver::Resolver;
 
 /// An HTTP client with its pool of connections. Clones share the pool; so do all
 /// [`K2vClient`](crate::K2vClient)s that are built on clones of one `HttpClient`.
@@ -177,7 +178,7 @@ impl Connecting {
     }
 
     fn connector(&self, roots: RootCertStore) -> Result<TimeoutConnector, InvalidArgument> {
-        let mut tcp = HttpConnector::new();
+        let mut tcp = HttpConnector::new_with_resolver(Resolver::system());
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(self.connect_timeout));
@@ -215,11 +216,11 @@ impl Connecting {
 /// connections but never completes the TLS handshake.
 #[derive(Clone)]
 struct TimeoutConnector {
-    connector: HttpsConnector<HttpConnector>,
+    connector: HttpsConnector<HttpConnector<Resolver>>,
     timeout: Duration,
 }
 
-type Connected = <HttpsConnector<HttpConnector> as Service<Uri>>::Response;
+type Connected = <HttpsConnector<HttpConnector<Resolver>> as Service<Uri>>::Response;
 
 impl Service<Uri> for TimeoutConnector {
     type Response = Connected;

@@ -8,6 +8,7 @@ use crate::limits;
 use crate::retry::RetryPolicy;
 use futures_util::future::Either;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 use std::{fmt, mem};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -36,7 +37,9 @@ struct Progress {
 enum CopyState {
     #[default]
     Idle,
-    InLine(String),
+    InLine,
+    /// The copy has left the line, but has no connection yet.
+    Connecting(String),
     Sent(String),
     /// The wait has ended, so no copy may leave.
     Abandoned,
@@ -108,7 +111,7 @@ impl Wait {
 
     fn give_up(&self, after: Duration) -> Error {
         let silence = match self.progress().copy {
-            CopyState::InLine(_) => Error::Busy,
+            CopyState::InLine => Error::Busy,
             _ => Error::Timeout { after },
         };
         let cause = self.progress().cause.take().unwrap_or(silence);
@@ -134,22 +137,49 @@ pub(crate) fn is_in_wait() -> bool {
     WAIT.try_with(|_| ()).is_ok()
 }
 
-/// A copy of the write with this id joins the line.
-pub(crate) fn copy_waits(id: &str) {
-    record(|progress| progress.copy = CopyState::InLine(id.to_owned()));
+/// A copy of a write joins the line.
+pub(crate) fn copy_waits() {
+    record(|progress| progress.copy = CopyState::InLine);
 }
 
 /// The copy has its turn. Fails if the wait has ended meanwhile: a cancelled task may run a little
 /// longer on another thread, and must not send what was reported as never sent.
-pub(crate) fn copy_leaves() -> Result<(), Error> {
+///
+/// `id` is the request id of the write. A read has none.
+pub(crate) fn copy_leaves(id: Option<&str>) -> Result<(), Error> {
     let mut verdict = Ok(());
-    record(|progress| match &mut progress.copy {
-        CopyState::InLine(id) => progress.copy = CopyState::Sent(mem::take(id)),
-        CopyState::Abandoned => verdict = Err(Error::Busy),
-        // It is a read.
-        CopyState::Idle | CopyState::Sent(_) => {}
+    record(|progress| match (&progress.copy, id) {
+        (CopyState::InLine, Some(id)) => progress.copy = CopyState::Connecting(id.to_owned()),
+        (CopyState::Abandoned, _) => verdict = Err(Error::Busy),
+        _ => {}
     });
     verdict
+}
+
+/// Polls a request, and records that the copy is sent once `is_connected` returns true.
+///
+/// The wait stays locked during `poll`, which may hand the request to a connection. So the wait
+/// either ends first and the request never leaves, or the wait sees the copy as sent.
+pub(crate) fn poll_request<T>(
+    poll: impl FnOnce() -> Poll<T>,
+    is_connected: impl FnOnce() -> bool,
+) -> Poll<T> {
+    let Ok(wait) = WAIT.try_with(Clone::clone) else {
+        return poll();
+    };
+    let mut progress = wait.progress();
+    if matches!(progress.copy, CopyState::Abandoned) {
+        // The request's task is being cancelled.
+        return Poll::Pending;
+    }
+
+    let polled = poll();
+    if let CopyState::Connecting(id) = &mut progress.copy
+        && is_connected()
+    {
+        progress.copy = CopyState::Sent(mem::take(id));
+    }
+    polled
 }
 
 /// The copy has succeeded, or failed with this error.
@@ -223,8 +253,9 @@ mod tests {
     use super::*;
 
     fn send(id: &str) {
-        copy_waits(id);
-        copy_leaves().unwrap();
+        copy_waits();
+        copy_leaves(Some(id)).unwrap();
+        assert!(poll_request(|| Poll::Ready(()), || true).is_ready());
     }
 
     #[test]
@@ -259,8 +290,19 @@ mod tests {
         );
 
         let in_line = Wait::default();
-        WAIT.sync_scope(in_line.clone(), || copy_waits("id"));
+        WAIT.sync_scope(in_line.clone(), copy_waits);
         assert!(matches!(in_line.give_up(Duration::ZERO), Error::Busy));
-        assert!(WAIT.sync_scope(in_line, copy_leaves).is_err());
+        assert!(
+            WAIT.sync_scope(in_line, || copy_leaves(Some("id")))
+                .is_err()
+        );
+
+        let connecting = Wait::default();
+        WAIT.sync_scope(connecting.clone(), || {
+            copy_waits();
+            copy_leaves(Some("id")).unwrap();
+            assert_eq!(connecting.abandon(), None);
+            assert!(poll_request(|| Poll::Ready(()), || true).is_pending());
+        });
     }
 }

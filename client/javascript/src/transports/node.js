@@ -8,6 +8,9 @@ import { builtin, endOfTurn } from '../runtime.js'
 /** The module and the connections of each protocol. Idle ones keep no program from exiting. */
 const pools = {}
 
+/** The callbacks that wait for each running lookup of a host name. */
+const lookups = new Map()
+
 export class NodeTransport {
   mayBeSent = false
   #request
@@ -116,7 +119,25 @@ function newPool(protocol) {
   const http = builtin(protocol.slice(0, -1))
   // NODE_USE_ENV_PROXY sets this.
   const proxyEnv = http.globalAgent.options?.proxyEnv
-  return { http, agent: new http.Agent({ keepAlive: true, timeout: IDLE_CONNECTION_MS, proxyEnv }) }
+  const agent = new http.Agent({ keepAlive: true, timeout: IDLE_CONNECTION_MS, proxyEnv, lookup })
+  return { http, agent }
+}
+
+/**
+ * Like `dns.lookup`, but concurrent connections share one lookup. A lookup cannot be cancelled, and
+ * Node.js runs only two at a time. With a silent name server, a lookup for each connection would
+ * delay the application's own lookups and its exit by minutes.
+ */
+function lookup(host, options, callback) {
+  const key = JSON.stringify([host, options])
+  if (lookups.has(key)) return void lookups.get(key).push(callback)
+
+  const callbacks = [callback]
+  lookups.set(key, callbacks)
+  builtin('dns').lookup(host, options, (...outcome) => {
+    lookups.delete(key)
+    for (const waiting of callbacks) waiting(...outcome)
+  })
 }
 
 function destroySocket() {

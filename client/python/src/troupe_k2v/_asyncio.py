@@ -8,6 +8,7 @@ import socket
 import threading
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from concurrent.futures import Future
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
@@ -21,10 +22,10 @@ from ._effects import (
     Connect,
     Effect,
     Emit,
+    Join,
     Line,
     Pause,
     Receive,
-    Resolve,
     Send,
     Steps,
     Stream,
@@ -131,16 +132,13 @@ async def _perform(loop: asyncio.AbstractEventLoop, caller: Caller, effect: Effe
         await _send(loop, effect)
     elif isinstance(effect, Receive):
         return await _receive(loop, caller, effect)
-    elif isinstance(effect, Resolve):
-        return await _within(effect.timeout, loop.getaddrinfo(effect.host, effect.port, type=socket.SOCK_STREAM))
     elif isinstance(effect, Connect):
         return await _connect(loop, effect)
     elif isinstance(effect, Ask):
-        answer = loop.create_task(_ask(effect.function))
-        # Cancelling the wait cancels the task too. `wait_for` can swallow a cancellation before Python 3.12.
-        async with asyncio.timeout(effect.timeout):
-            await asyncio.gather(answer, return_exceptions=True)
-        return answer
+        # The task's timer keeps it from being collected.
+        loop.create_task(_ask(effect)).add_done_callback(functools.partial(_settle, effect.future))
+    elif isinstance(effect, Join):
+        await _within(effect.timeout, _join(loop, effect.future))
     elif isinstance(effect, Pause):
         await asyncio.sleep(effect.seconds)
     return None
@@ -209,9 +207,36 @@ async def _connect(loop: asyncio.AbstractEventLoop, effect: Connect) -> socket.s
         return tcp
 
 
-async def _ask(function: Callable[[], object]) -> object:
-    result = await asyncio.wrap_future(in_thread(function))
-    return await result if inspect.isawaitable(result) else result
+async def _ask(effect: Ask) -> object:
+    returned = Future[object]()
+    in_thread(effect.function, returned)
+    async with asyncio.timeout(effect.timeout):
+        await _join(asyncio.get_running_loop(), returned)
+        result = returned.result()
+        return await result if inspect.isawaitable(result) else result
+
+
+def _settle(future: Future[object], task: asyncio.Task[object]) -> None:
+    if task.cancelled():
+        future.set_exception(RuntimeError("the function's task was cancelled"))
+    elif error := task.exception():
+        future.set_exception(error)
+    else:
+        future.set_result(task.result())
+
+
+async def _join(loop: asyncio.AbstractEventLoop, future: Future[Any]) -> None:
+    """Waits until `future` is done. `asyncio.wrap_future` would pass a cancellation on to the shared future."""
+    done = asyncio.Event()
+
+    def wake(_: object) -> None:
+        # The loop may have been closed meanwhile.
+        with suppress(RuntimeError):
+            loop.call_soon_threadsafe(done.set)
+
+    if not future.done():
+        future.add_done_callback(wake)
+        await done.wait()
 
 
 async def _elements(caller: Caller, stream: Stream[T]) -> AsyncGenerator[T, None]:

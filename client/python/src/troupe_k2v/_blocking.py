@@ -11,8 +11,21 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 from . import _bucket, _lock, _partition, _queue, _rate_limit
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._effects import Ask, Connect, Effect, Emit, Pause, Receive, Resolve, Send, Steps, Stream, in_thread
-from ._errors import K2VError
+from ._effects import (
+    Ask,
+    Connect,
+    Effect,
+    Emit,
+    Join,
+    Pause,
+    Receive,
+    Send,
+    Steps,
+    Stream,
+    bounded,
+    in_thread,
+)
+from ._errors import K2VError, Unavailable
 from ._signals import TERMINATION, Terminated, reraise_if_from_handler
 
 P = ParamSpec("P")
@@ -43,16 +56,19 @@ def _perform(effect: Effect) -> object:
         effect.socket.sendall(effect.data)
     elif isinstance(effect, Receive):
         return _receive(effect)
-    elif isinstance(effect, Resolve):
-        return socket.getaddrinfo(effect.host, effect.port, type=socket.SOCK_STREAM)
     elif isinstance(effect, Connect):
         return _connect(effect)
     elif isinstance(effect, Ask):
-        (answer := in_thread(effect.function)).exception(effect.timeout)
-        return answer
+        in_thread(effect.function, effect.future)
+    elif isinstance(effect, Join):
+        _join(effect)
     elif isinstance(effect, Pause):
         time.sleep(effect.seconds)
     return None
+
+
+def _join(effect: Join) -> None:
+    effect.future.exception(effect.timeout)
 
 
 def _receive(effect: Receive) -> bytes:
@@ -63,7 +79,7 @@ def _receive(effect: Receive) -> bytes:
             return effect.socket.recv(limits.CHUNK_BYTES)
         except TimeoutError as error:
             reraise_if_from_handler(error)
-            with closing(effect.is_frozen()) as probes:
+            with suppress(Unavailable), closing(bounded(effect.is_frozen(), ends_at, Unavailable)) as probes:
                 if _run(probes):
                     raise
     effect.socket.settimeout(max(ends_at - time.monotonic(), 0.001))

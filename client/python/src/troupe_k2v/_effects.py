@@ -8,6 +8,7 @@ cancelled closes the generator, which gives up its connection without waiting.
 import contextvars
 import enum
 import math
+import os
 import threading
 import time
 from collections.abc import Callable, Generator
@@ -17,20 +18,13 @@ from dataclasses import dataclass
 from socket import socket
 from typing import Any, Generic, TypeAlias, TypeVar, cast
 
+from ._signals import reraise_if_from_handler
+
 T = TypeVar("T")
 
 
 Address: TypeAlias = tuple[int, int, int, str, Any]
 """An entry of `getaddrinfo`."""
-
-
-@dataclass(slots=True)
-class Resolve:
-    """Looks up a host. The result is a list of `Address`."""
-
-    host: str
-    port: int
-    timeout: float = math.inf
 
 
 @dataclass(slots=True)
@@ -41,11 +35,39 @@ class Connect:
     timeout: float
 
 
+class BackgroundCall(Generic[T]):
+    """One call of a function that may block. Operations share the call, and it goes on if they give up."""
+
+    def __init__(self, lifetime: float) -> None:
+        self.future = Future[T]()
+        self.ends_at = time.monotonic() + lifetime
+        """From this time on, operations start another call and ignore the result of this call."""
+        self._process = os.getpid()
+
+    def is_usable(self) -> bool:
+        """Returns whether the call is still running or has succeeded. A forked process does not inherit its thread."""
+        if self._process != os.getpid() or time.monotonic() >= self.ends_at:
+            return False
+        return not self.future.done() or not self.future.exception()
+
+
 @dataclass(slots=True)
 class Ask:
-    """Calls a function of the application, which may be slow or fail. The result is a `Future` that is done."""
+    """Starts a function of the application, without waiting for it. Its result or its error settles `future`.
+
+    After `timeout`, the asyncio driver cancels a coroutine that the function has returned.
+    """
 
     function: Callable[[], object]
+    future: Future[object]
+    timeout: float
+
+
+@dataclass(slots=True)
+class Join:
+    """Waits until `future` is done. Neither a timeout nor a cancellation affects the future."""
+
+    future: Future[Any]
     timeout: float
 
 
@@ -124,7 +146,7 @@ class Emit(Generic[T]):
     element: T
 
 
-Effect: TypeAlias = Resolve | Connect | Ask | Send | Receive | Share | Admit | Pause | Progress
+Effect: TypeAlias = Connect | Ask | Join | Send | Receive | Share | Admit | Pause | Progress
 """If one fails or times out, the driver throws the `OSError` into the operation."""
 
 Steps: TypeAlias = Generator[Effect, Any, T]
@@ -137,19 +159,24 @@ Stream: TypeAlias = Generator[Effect | Emit[T], Any, None]
 """An operation with many results."""
 
 
-def in_thread(function: Callable[[], T]) -> Future[T]:
-    """Unlike that of an executor, the thread does not keep the process alive if the function never returns."""
-    future = Future[T]()
+def in_thread(function: Callable[[], T], future: Future[T]) -> None:
+    """Calls `function` in a new thread, and settles `future` with its result or its error.
+
+    Unlike that of an executor, the thread does not keep the process alive if the function never returns.
+    """
 
     def run() -> None:
-        if future.set_running_or_notify_cancel():
-            try:
-                future.set_result(function())
-            except Exception as error:
-                future.set_exception(error)
+        try:
+            future.set_result(function())
+        except Exception as error:
+            future.set_exception(error)
 
-    threading.Thread(target=contextvars.copy_context().run, args=(run,), daemon=True).start()
-    return future
+    try:
+        threading.Thread(target=contextvars.copy_context().run, args=(run,), daemon=True).start()
+    except RuntimeError as error:
+        reraise_if_from_handler(error)
+        # Python 3.12 starts no thread in an `atexit` function, which may still have a lock to release.
+        run()
 
 
 def bounded(
@@ -174,7 +201,7 @@ def bounded(
                 elif isinstance(effect, Pause):
                     effect.seconds = min(effect.seconds, left)
                     failure = effect.cause or failure
-                else:
+                elif not isinstance(effect, Ask):
                     effect.timeout = min(effect.timeout, left)
                 try:
                     result = yield effect

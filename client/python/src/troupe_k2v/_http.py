@@ -7,17 +7,19 @@ HTTP/1.1 pairs answers with requests by their order alone, so a proxy that repea
 another key's value. Bytes on an idle connection therefore close it, and a node echoes a random header of each request.
 """
 
+import ipaddress
 import os
 import socket
 import ssl
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 import httptools
 
 from . import _limits as limits
-from ._effects import Address, Connect, Receive, Resolve, Send, Steps, Watchdog
+from ._effects import Address, BackgroundCall, Connect, Join, Receive, Send, Steps, Watchdog, in_thread
 from ._errors import InvalidRequest
 from ._signals import reraise_if_from_handler
 
@@ -41,6 +43,9 @@ class Pool:
         self._busy: set[Connection] = set()
         self._is_closed = False
         self._reached: Address | None = None
+        self._is_numeric = _is_numeric(host)
+        self._lookup: BackgroundCall[Sequence[Address]] | None = None
+        """The lookup whose result no connection has received yet."""
 
     def acquire(self, timeout: float) -> Steps["Connection"]:
         """A connection for one request, which a `with` block gives back. No request was sent if this fails."""
@@ -77,12 +82,12 @@ class Pool:
 
     def _connect(self, timeout: float) -> Steps[socket.socket]:
         """Tries the address that worked last. Otherwise all take turns that grow, so a dead one costs little."""
-        addresses: list[Address] = yield Resolve(self._host, self._port)
+        addresses = yield from self._resolve(timeout)
         lengths = sorted({min(turn, timeout) for turn in (*limits.CONNECT_TURNS, timeout)})
         turns = [(address, length) for length in lengths for address in addresses if address != self._reached]
         if len(addresses) == 1:
             turns = [(addresses[0], timeout)]
-        elif self._reached in addresses:
+        elif self._reached and self._reached in addresses:
             turns.insert(0, (self._reached, timeout))
         failure = OSError(f"{self._host} has no address")
         for address, length in turns:
@@ -96,6 +101,34 @@ class Pool:
                 return tcp
         self._reached = None
         raise failure
+
+    def _resolve(self, timeout: float) -> Steps[Sequence[Address]]:
+        """Looks up the host. Connections share one lookup, because it occupies a thread and cannot be cancelled.
+
+        If the lookup outlasts `timeout`, a later attempt gets its result.
+        """
+        look_up = partial(socket.getaddrinfo, self._host, self._port, type=socket.SOCK_STREAM)
+        if self._is_numeric:
+            return look_up()
+
+        lookup = self._lookup
+        if not lookup or not lookup.is_usable():
+            lookup = self._lookup = BackgroundCall(limits.LOOKUP_AGE_MAX)
+            try:
+                in_thread(look_up, lookup.future)
+            except BaseException:
+                self._lookup = None
+                raise
+        try:
+            yield Join(lookup.future, timeout)
+        except TimeoutError as error:
+            reraise_if_from_handler(error)
+            raise TimeoutError(f"the name server has not answered for {self._host}") from error
+
+        # The next connection looks the host up again, because its addresses may change.
+        if self._lookup is lookup:
+            self._lookup = None
+        return lookup.future.result()
 
     def _pop_idle(self) -> "Connection | None":
         try:
@@ -298,3 +331,12 @@ class Tls:
             while record := self._session.read(limits.CHUNK_BYTES):
                 records.append(record)
         return b"".join(records)
+
+
+def _is_numeric(host: str) -> bool:
+    """Returns whether `host` is an IP address, whose lookup needs no name server."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True

@@ -2,6 +2,7 @@
 //! brings its outcome.
 
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::call::Call;
@@ -37,10 +38,8 @@ impl K2vClient {
         let mut throttle = Throttle::of_call(policy).at_most(call.patience);
 
         let is_repetition = call.repeated_id.is_some();
-        let mut id = call
-            .repeated_id
-            .clone()
-            .unwrap_or_else(|| self.request_id());
+        let id = call.repeated_id.clone().map(OnceLock::from);
+        let mut id = Arc::new(id.unwrap_or_default());
         let mut copies = Copies {
             was_any_sent: is_repetition,
             may_be_applied: is_repetition,
@@ -50,14 +49,15 @@ impl K2vClient {
         outage::prolong(call.upload_time());
 
         loop {
-            let mut copy = call.with_id(&id);
+            let mut copy = call.clone();
+            copy.id = Some(Arc::clone(&id));
             copy.bound_key_id.clone_from(&bound_key_id);
             let rules = AttemptRules {
                 silence_max: per_copy,
                 may_fail_over: policy.attempts_max > 1,
                 failures: copies.count,
             };
-            outage::copy_waits(&id);
+            outage::copy_waits();
             let (chosen, signer, answer) =
                 match self.attempt_in_line(&copy, rules, &mut deadline).await {
                     Ok(sent) => (Some(sent.chosen), sent.signer, sent.answer.and_then(&parse)),
@@ -100,7 +100,7 @@ impl K2vClient {
                 }
                 Next::NewId => {
                     trace::repetition(&error, Duration::ZERO);
-                    id = self.request_id();
+                    id = Arc::default();
                 }
                 Next::Fail => return Err(error),
                 Next::Unknown => return Err(Error::OutcomeUnknown(Box::new(error))),
@@ -108,7 +108,7 @@ impl K2vClient {
         }
     }
 
-    fn request_id(&self) -> String {
+    pub(super) fn request_id(&self) -> String {
         format!("{}-{}", Seconds::from(self.node_time()).millis(), nonce())
     }
 }

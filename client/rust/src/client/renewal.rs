@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use crate::call::Call;
 use crate::client::deadline::Deadline;
 use crate::client::{CallResponse, K2vClient};
+use crate::credentials::Need;
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::Error;
 use crate::http_client::HttpClient;
@@ -45,9 +46,15 @@ impl K2vClient {
         deadline: Deadline,
         may_share: bool,
     ) -> Result<Attempted<'_>, Error> {
+        let id = call.id.take();
+        let id = id.map(|id| id.get_or_init(|| self.request_id()).clone());
+        if let Some(id) = &id {
+            call = call.with_id(id);
+        }
+
         let mut has_renewed = false;
+        let mut signer = self.await_signer(deadline.time_left()).await?;
         loop {
-            let signer = self.await_signer(deadline.time_left()).await?;
             if call
                 .bound_key_id
                 .as_ref()
@@ -58,7 +65,7 @@ impl K2vClient {
             }
             call.signer = Some(Arc::clone(&signer));
 
-            outage::copy_leaves()?;
+            outage::copy_leaves(id.as_deref())?;
             let chosen = self.endpoint_for(&call, deadline.time_left()).await?;
             if !call.safety.is_idempotent() {
                 // A plain write must not meet a connection that was closed while the program was
@@ -75,6 +82,7 @@ impl K2vClient {
                 silence_max: rules.silence_max.min(deadline.time_left()),
                 ..rules
             };
+            call.may_be_sent = Arc::default();
             let mut answer = self.attempt(chosen, &call, rules, may_share).await;
 
             if let Err(error) = &answer
@@ -90,6 +98,7 @@ impl K2vClient {
                 } else if has_waited || !has_renewed {
                     trace::repetition(error, Duration::ZERO);
                     has_renewed = true;
+                    signer = self.await_new_signer(deadline.time_left()).await?;
                     continue;
                 }
             }
@@ -108,8 +117,8 @@ impl K2vClient {
         mut call: Call,
     ) -> Result<Response<Incoming>, Error> {
         let mut has_renewed = false;
+        let mut signer = self.await_signer(Duration::MAX).await?;
         loop {
-            let signer = self.await_signer(Duration::MAX).await?;
             call.signer = Some(Arc::clone(&signer));
             match self.open_signed_events(http, &call).await {
                 Err(error)
@@ -117,6 +126,7 @@ impl K2vClient {
                 {
                     trace::repetition(&error, Duration::ZERO);
                     has_renewed = true;
+                    signer = self.await_new_signer(Duration::MAX).await?;
                 }
                 opened => return opened,
             }
@@ -124,6 +134,15 @@ impl K2vClient {
     }
 
     pub(super) async fn await_signer(&self, time_left: Duration) -> Result<Arc<Signer>, Error> {
-        self.inner.credentials.get(time_left, || self.now()).await
+        let credentials = &self.inner.credentials;
+        credentials.get(Need::Any, time_left, || self.now()).await
+    }
+
+    /// Returns the signer for the repetition of a request whose credentials were refused.
+    async fn await_new_signer(&self, time_left: Duration) -> Result<Arc<Signer>, Error> {
+        let credentials = &self.inner.credentials;
+        credentials
+            .get(Need::Renewed, time_left, || self.now())
+            .await
     }
 }

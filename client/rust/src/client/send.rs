@@ -16,14 +16,18 @@ use crate::trace::request_id;
 use crate::{limits, outage, trace};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
-use http::{HeaderMap, Response, StatusCode};
-use http_body_util::BodyExt;
+use http::{HeaderMap, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::capture_connection;
 use rustls::CertificateError;
 use std::error::Error as StdError;
-use std::sync::atomic::Ordering;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 
 impl K2vClient {
     /// Sends a write and parses its answer. An answer that cannot be parsed leaves the outcome
@@ -116,7 +120,7 @@ impl K2vClient {
     ) -> Result<Response<Incoming>, Error> {
         let chosen = self.answering_endpoint(call).await?;
         let after = self.inner.request_timeout;
-        let opened = within(after, self.open(http, chosen, call)).await;
+        let opened = within(after, self.open(http, chosen, call, after)).await;
         self.record_health(chosen, opened.as_ref().err());
         let response = opened?;
         match content_type(response.headers()) {
@@ -145,9 +149,13 @@ impl K2vClient {
         } = rules;
         let endpoints = &self.inner.endpoints;
         let exchange = async {
-            if may_share && let Some(answer) = self.exchange_in_pipeline(chosen, call, after).await
-            {
-                return answer;
+            if may_share {
+                // A pipeline goes on without this future, and may be sent later.
+                call.may_be_sent.store(true, Ordering::Relaxed);
+                if let Some(answer) = self.exchange_in_pipeline(chosen, call, after).await {
+                    return answer;
+                }
+                call.may_be_sent.store(false, Ordering::Relaxed);
             }
             self.exchange(chosen, call, after).await
         };
@@ -156,12 +164,18 @@ impl K2vClient {
                 tokio::time::sleep(call.upload_time()).await;
             }
             self.until_silent(chosen, call).await;
+            if call.may_be_sent.load(Ordering::Relaxed) {
+                Error::Disconnected("the server has fallen silent".into(), None)
+            } else {
+                unconnected(chosen.endpoint)
+            }
         };
 
         let answer = if may_fail_over && call.safety.is_idempotent() && endpoints.are_several() {
             tokio::select! {
+                biased;
                 answer = exchange => answer,
-                () = silence => Err(Error::Disconnected("the server has fallen silent".into(), None)),
+                error = silence => Err(error),
             }
         } else {
             exchange.await
@@ -195,7 +209,7 @@ impl K2vClient {
     ) -> Result<CallResponse, Error> {
         let waiting = call.held.map(|_| self.inner.http.for_waiting_call());
         let http = waiting.as_ref().unwrap_or(&self.inner.http);
-        let (head, body) = within(after, self.open(http, chosen, call))
+        let (head, body) = within(after, self.open(http, chosen, call, after))
             .await?
             .into_parts();
 
@@ -220,16 +234,31 @@ impl K2vClient {
     /// Sends a call, and returns a successful response before its body is read. A call that is
     /// refused for its time or region has had no effect, so it is signed with the server's and sent
     /// again, once for each of the two, whatever the retry policy is.
-    pub(super) async fn open(
+    ///
+    /// Fails with [`Error::Connect`] if the request has no connection within `timeout`. That time
+    /// counts from this call and not from the first poll, so it ends before an equal timeout that
+    /// the caller puts around the future.
+    pub(super) fn open(
         &self,
         http: &HttpClient,
         chosen: ChosenEndpoint<'_>,
         call: &Call,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Response<Incoming>, Error>> {
+        self.open_corrected(http, chosen, call, Instant::now().checked_add(timeout))
+    }
+
+    async fn open_corrected(
+        &self,
+        http: &HttpClient,
+        chosen: ChosenEndpoint<'_>,
+        call: &Call,
+        connect_by: Option<Instant>,
     ) -> Result<Response<Incoming>, Error> {
         let mut has_corrected_time = false;
         let mut has_corrected_region = false;
         loop {
-            match self.open_once(http, chosen, call).await {
+            match self.open_once(http, chosen, call, connect_by).await {
                 Err(Error::ClockSkew(remote)) if !has_corrected_time => {
                     let Some(server_time) = remote.server_time else {
                         return Err(Error::ClockSkew(remote));
@@ -258,10 +287,18 @@ impl K2vClient {
         http: &HttpClient,
         chosen: ChosenEndpoint<'_>,
         call: &Call,
+        connect_by: Option<Instant>,
     ) -> Result<Response<Incoming>, Error> {
         let request = self.signed_for(chosen.endpoint, call, self.now())?;
-        let response = http.send(request).await;
-        let response = response.map_err(|error| self.transport_error(chosen.endpoint, error))?;
+        let response = self
+            .transmit(
+                http,
+                chosen.endpoint,
+                request,
+                connect_by,
+                &call.may_be_sent,
+            )
+            .await?;
 
         let bytes_max = match (response.status(), content_type(response.headers())) {
             (StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED, _)
@@ -288,6 +325,41 @@ impl K2vClient {
             self.observe_node(chosen, &head.headers);
         }
         Err(remote.into())
+    }
+
+    /// Sends a request, and returns the head of its response. If the request has no connection at
+    /// `connect_by`, it is dropped, and so it is certain that nothing was sent.
+    async fn transmit(
+        &self,
+        http: &HttpClient,
+        endpoint: &Endpoint,
+        mut request: Request<Full<Bytes>>,
+        connect_by: Option<Instant>,
+        may_be_sent: &AtomicBool,
+    ) -> Result<Response<Incoming>, Error> {
+        let connection = capture_connection(&mut request);
+        let is_connected = || connection.connection_metadata().is_some();
+        let mut sending = pin!(http.send(request));
+        let response = poll_fn(|cx| {
+            let polled = outage::poll_request(|| sending.as_mut().poll(cx), is_connected);
+            may_be_sent.fetch_or(is_connected(), Ordering::Relaxed);
+            polled
+        });
+        let overdue = async {
+            match connect_by {
+                Some(time) => sleep_until(time).await,
+                None => pending().await,
+            }
+            if is_connected() {
+                pending::<()>().await;
+            }
+        };
+
+        tokio::select! {
+            biased;
+            response = response => response.map_err(|error| self.transport_error(endpoint, error)),
+            () = overdue => Err(unconnected(endpoint)),
+        }
     }
 
     fn transport_error(&self, endpoint: &Endpoint, error: legacy::Error) -> Error {
@@ -325,6 +397,14 @@ impl K2vClient {
         if !self.has_seen_etag() && headers.contains_key(ETAG) {
             self.inner.has_seen_etag.store(true, Ordering::Relaxed);
         }
+    }
+}
+
+/// Returns the error of an attempt that was dropped while it waited for a connection.
+fn unconnected(endpoint: &Endpoint) -> Error {
+    Error::Connect {
+        endpoint: endpoint.as_str().to_owned(),
+        source: "the attempt timed out before it had a connection".into(),
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures_util::future::{Ready, join_all, ready};
+use futures_util::future::{BoxFuture, join_all, pending, ready};
 use futures_util::{StreamExt, TryStreamExt};
 use http::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -16,8 +16,8 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k2v_client::{
-    Bucket, ClientBuilder, Credentials, Error, Event, HttpClient, K2vClient, Lock, Partition,
-    Queue, RateLimit, RetryPolicy, Value,
+    Bucket, ClientBuilder, Credentials, CredentialsError, Error, Event, HttpClient, K2vClient,
+    Lock, Partition, Queue, RateLimit, RetryPolicy, Value,
 };
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -134,7 +134,7 @@ fn is_whole(request: &[u8]) -> bool {
 impl tower_service::Service<Uri> for Nodes {
     type Response = Socket;
     type Error = io::Error;
-    type Future = Ready<io::Result<Socket>>;
+    type Future = BoxFuture<'static, io::Result<Socket>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -145,15 +145,18 @@ impl tower_service::Service<Uri> for Nodes {
         let connection = self.ask(json!({"event": "connect", "endpoint": endpoint}));
         let connection = connection.unwrap();
         if connection == "refused" {
-            return ready(Err(io::ErrorKind::ConnectionRefused.into()));
+            return Box::pin(ready(Err(io::ErrorKind::ConnectionRefused.into())));
+        }
+        if connection == "unplugged" {
+            return Box::pin(pending());
         }
         if connection == "untrusted" {
             let flaw = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
-            return ready(Err(io::Error::other(flaw)));
+            return Box::pin(ready(Err(io::Error::other(flaw))));
         }
         let (ours, theirs) = tokio::io::duplex(1 << 20);
         tokio::spawn(self.clone().relay(connection, theirs));
-        ready(Ok(Socket(TokioIo::new(ours))))
+        Box::pin(ready(Ok(Socket(TokioIo::new(ours)))))
     }
 }
 
@@ -210,21 +213,39 @@ struct Options {
     renewable: bool,
     #[serde(default)]
     replaces_key: bool,
+    #[serde(default)]
+    backend: Vec<(f64, String)>,
 }
 
-fn builder(endpoints: &str, options: &Options) -> ClientBuilder {
+fn builder(nodes: &Nodes, endpoints: &str, options: &Options) -> ClientBuilder {
     if !options.renewable {
         return K2vClient::builder("garage", endpoints, "id", "secret");
     }
     let replaces_key = options.replaces_key;
     let serials = AtomicU32::new(1);
+    let backend = Mutex::new(options.backend.clone().into_iter());
+    let nodes = nodes.clone();
     ClientBuilder::with_credentials("garage", endpoints, move || {
         let serial = serials.fetch_add(1, Ordering::Relaxed);
-        ready(Ok(Credentials {
-            access_key_id: format!("id{}", if replaces_key { serial } else { 0 }),
-            secret_access_key: "secret".into(),
-            session_token: Some(format!("s{serial}")),
-        }))
+        let id = format!("id{}", if replaces_key { serial } else { 0 });
+        let mut credentials = Credentials::new(id, "secret");
+        credentials.session_token = Some(format!("s{serial}"));
+        let credentials = credentials;
+        let answer = backend.lock().unwrap().next();
+        if answer.is_some() {
+            nodes.note("asked");
+        }
+        async move {
+            let Some((seconds, outcome)) = answer else {
+                return Ok(credentials);
+            };
+            sleep(Duration::from_secs_f64(seconds)).await;
+            match outcome.as_str() {
+                "fails" => Err("the backend is down".into()),
+                "denies" => Err(CredentialsError::denied("signed out")),
+                _ => Ok(credentials),
+            }
+        }
     })
 }
 
@@ -234,14 +255,11 @@ async fn run_trial(nodes: &Nodes, Plan { tasks, options }: Plan) {
         .map(|index| format!("http://node{index}"))
         .collect();
     let http = Client::builder(TokioExecutor::new()).build(nodes.clone());
-    let client = builder(&endpoints.join(","), &options)
+    let client = builder(nodes, &endpoints.join(","), &options)
         .adopt_region()
         .pipelining(options.pipelining.unwrap_or(true))
         .http_client(HttpClient::from_hyper(http))
-        .retry(RetryPolicy {
-            deadline: Duration::from_secs_f64(options.deadline),
-            ..RetryPolicy::default()
-        });
+        .retry(RetryPolicy::default().deadline(Duration::from_secs_f64(options.deadline)));
     let bucket = client.build().unwrap().bucket("b");
 
     let items = bucket.partition("p");
@@ -391,6 +409,7 @@ impl Task {
                     Some(format!("prune {}", deleted.join(" ")))
                 }
                 Event::Cursor(_) => None,
+                other => panic!("unknown event: {other:?}"),
             }))
         });
         let seen: Vec<_> = shown.take(count(step)).try_collect().await?;

@@ -112,8 +112,8 @@ class Attempt:
 class Node:
     """`script` has the fault of each attempt, or `None`.
 
-    Probes meet only the fault of an `outage`, which may also be `frozen`, `untrusted`, `unplugged` or `stuck`. A `stuck`
-    node has a disk that hangs: it refuses an empty ReadBatch, serves other reads, and never answers a write.
+    Probes meet only the fault of an `outage`, which may also be `frozen`, `untrusted`, `unplugged` or `stuck`. A
+    `stuck` node has a disk that hangs: it refuses an empty ReadBatch, serves other reads, and never answers a write.
     """
 
     def __init__(self, script: Iterable = (), items: dict[str, str] | None = None, jobs: Iterable[Job] = ()):

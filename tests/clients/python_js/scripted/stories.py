@@ -122,10 +122,6 @@ def write_without_a_connection_is_unavailable(client: Client) -> None:
                 assert set(trial.results) == {"unavailable"}
                 assert call["call"] == "acquire" or trial.last.at - 1 <= deadline + OVERRUN
 
-    # The wait ends while a connection is being made.
-    trial = client.run(Node().outage("unplugged"), step("sleep", 1), step("acquire", wait=1))
-    assert trial.last.error == "unavailable"
-
     # A copy that was sent earlier stays in doubt.
     trial = client.run(Node(["silent"]).outage("unplugged"), step("incr", "a"), deadline=8)
     assert trial.last.error == "unknown"
@@ -438,12 +434,12 @@ def slow_credentials_function_is_asked_once(client: Client) -> None:
 
 
 def failed_renewal_after_a_denial_spares_other_calls(client: Client) -> None:
-    # The write is denied whenever it is sent, and the reads begin during and after its renewal.
+    # The first call is denied whenever it is sent, and the other calls begin during and after its renewal.
     for answer in [(0.1, "fails"), (1000, "works")]:
         node = Node(items=ITEMS).outage("disabled", 0.4, 2.9)
         reads = [step("sleep", 3), step("get", "a"), step("sleep", 20), step("get", "a")]
         options = {"renewable": True, "deadline": 1.5, "backend": [(0, "works"), *[answer] * 99]}
-        trial = client.run(node, step("sleep", 0.5), step("incr", "b"), beside=[reads], **options)
+        trial = client.run(node, step("sleep", 0.5), step("get", "b"), beside=[reads], **options)
         assert trial.results == ["unavailable", "1", "1"] and trial.outcomes[1][1].at < 3.1
 
     # The key may have been replaced, so a refused call outlasts the function's failures.

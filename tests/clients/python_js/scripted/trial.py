@@ -4,7 +4,8 @@ The driver writes lines of JSON with `event`, its virtual time `at` in seconds, 
 
     event     fields               reply
     next                           {"tasks": [[STEP, …], …], "options": {…}}, or the end of the input
-    connect   endpoint             the number of the connection, or "refused", or "untrusted" for a certificate
+    connect   endpoint             the number of the connection, or "refused", or "untrusted" for a certificate,
+                                   or "unplugged" if the connection is never established
     request   connection, text     {"text": …, "wait": SECONDS}: deliver the text, and `resume` after the wait
     resume    connection           the same. Without a wait, it closes the connection after the text
     outcome   task, value, error, message, id
@@ -89,7 +90,8 @@ class Client:
 
         The options are `endpoints` (a number), `deadline`, `pipelining`, `renewable` (credentials from a function,
         with the session tokens `s1`, `s2` and so on), `replaces_key` (each of those is of another access key), `lease`
-        and `max_attempts`.
+        and `max_attempts`. `backend` has a pair for each of the first calls of the credentials function: the seconds
+        that the call takes, and whether it `works`, `fails` or `denies`. Each of those calls makes the note `asked`.
         """
         tasks = [[*([] if cold else [WARM_UP]), *steps], *beside]
         trial = self.last = Trial(node, tasks, [[] for _ in tasks])

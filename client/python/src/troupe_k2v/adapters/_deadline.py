@@ -48,7 +48,7 @@ class _BoundedCaller:
             if not isinstance(effect, Pause):
                 return True
 
-            # A pause with a cause follows a failure at every node. Others wait for credentials or for a rate.
+            # A pause with a cause follows a failure at every node. Others wait for a rate.
             if effect.cause:
                 cause = effect.cause
                 if not sent_since_pause:

@@ -53,7 +53,11 @@ impl Pipeline {
     pub(super) async fn run(mut self, client: K2vClient, endpoint: usize) {
         let chosen = client.inner.endpoints.at(endpoint);
         let call = self.call.clone();
-        let opening = client.open(&client.inner.http, chosen, &call);
+        // If the first entry times out before there is a connection, the whole request is dropped.
+        // Otherwise that entry could still be sent, and its outcome would be unknown.
+        let shortest = self.waiting().map(|entry| entry.timeout).min();
+        let connect_timeout = shortest.unwrap_or_default();
+        let opening = client.open(&client.inner.http, chosen, &call, connect_timeout);
         let (head, body) = match self.while_awaited(call.upload_time(), opening).await {
             None => return,
             Some(Ok(response)) => response.into_parts(),

@@ -161,17 +161,15 @@ def install() -> None:
         yield from ()
         return Connection(pool._host)
 
-    def in_thread(function):
+    def join(effect: _effects.Join) -> None:
         """The blocking client would wait for the future with a real lock."""
-        future = _effects.in_thread(function)
-        clock.block(future.done)
-        return future
+        clock.block(effect.future.done)
 
     copy_modules = [module for name, module in sys.modules.items() if name.startswith("troupe_k2v._copy.")]
     clock.install([*copy_modules, _effects, application])
     logging.getLogger().addHandler(FailOnLog())
 
-    _blocking.in_thread = in_thread
+    _blocking._join = join
     _http.Pool.acquire = acquire
     _http.Pool.release = lambda _, connection: connection.__exit__()
     sys.modules["troupe_k2v._copy.disk"].sqlite3 = SimpleNamespace(
