@@ -38,9 +38,8 @@ const START_GAP_MS_MAX: u64 = 200;
 /// How often a settled cluster gets other leaders. Each change opens a race for a moment only.
 const LEADER_CHANGES: usize = 3;
 
-/// How long it may take to stage and to apply a layout. Each of the two commands must be chosen and
-/// then confirmed within the control plane's deadlines.
-const LAYOUT_COMMANDS_MS_MAX: u64 = 2 * (CONTROL_COMMAND_S_MAX + CONTROL_CONFIRM_S) * 1000;
+/// How long the control plane may take to choose a command and then to confirm it.
+const COMMAND_MS_MAX: u64 = (CONTROL_COMMAND_S_MAX + CONTROL_CONFIRM_S) * 1000;
 
 /// How long every call must succeed.
 const SETTLED_MS: u64 = 10_000;
@@ -114,7 +113,12 @@ impl World {
         }
 
         self.enter(Phase::Resting);
-        let patience_ms = SETTLED_MS * self.run.plan.speeds.lag_max().as_millis() as u64 / 1000;
+        let plan = &self.run.plan;
+        let mut patience_ms = SETTLED_MS * plan.speeds.lag_max().as_millis() as u64 / 1000;
+        if plan.workloads.contains(&Workload::Access) {
+            // An open call may still have to create an access key and to delete it.
+            patience_ms += 2 * COMMAND_MS_MAX;
+        }
         self.wait(patience_ms, Promise::CallsAreServed, |world| {
             world.run.oracles.open_calls()
         })?;
@@ -220,9 +224,9 @@ impl World {
         let version = control.snapshot().layout.version().number + 1;
         self.machines[0].with_engine(|_| actix_rt::spawn(change(run, control)));
 
-        // The operator's commands wait for their turns behind those of the clients. They have their
+        // Staging and applying wait for their turns behind the clients' commands. They have their
         // own deadlines, so the time for the steps of the change begins once the version is decided.
-        self.wait(LAYOUT_COMMANDS_MS_MAX, Promise::CallsAreServed, |it| {
+        self.wait(2 * COMMAND_MS_MAX, Promise::CallsAreServed, |it| {
             let newest = |engine: &Engine| engine.control.snapshot().layout.version().number;
             let is_decided = it.machines[0].with_engine(newest) == Some(version);
             (!is_decided).then(|| format!("layout {version} is not decided"))
