@@ -4,7 +4,6 @@ use super::settlement::{settle_at, settle_deadline};
 use super::{LeaderQueues, wait_while};
 use crate::core::{Event, PhaseId};
 use crate::early::EarlyOutcomes;
-use crate::succession::granted_takeover_ms;
 use futures_util::future::BoxFuture;
 use std::pin::pin;
 use std::sync::Arc;
@@ -114,7 +113,11 @@ impl<'r> EffectRunner<'r> {
                 register,
             };
             let settlement = settle_at(router, queues, others, &request, deadline).await;
-            Event::Settled(settlement.verdict())
+            let verdict = settlement.verdict();
+            if verdict.is_some() {
+                queues.of(shard).tenure.handed_over();
+            }
+            Event::Settled(verdict)
         })
     }
 
@@ -128,10 +131,7 @@ impl<'r> EffectRunner<'r> {
         router.counts().leader_pauses += 1;
 
         let finder = queues.finder();
-        let succession = finder.succession(router, &router.layout(), shard);
-        let was_first = succession.is_own_first();
-        let expected_ms = succession.expected_takeover_ms();
-        let takeover_ms = granted_takeover_ms(pause_ms, takeover_ms, expected_ms);
+        let was_first = finder.is_first(router, shard);
         let random = router.shards().random();
         let wait_ms = queues
             .of(shard)

@@ -8,6 +8,7 @@ pub(crate) mod settlement;
 
 use self::finder::LeaderFinder;
 use self::leader::Leader;
+use self::settlement::PassedOn;
 use crate::apply::LeaderTime;
 use crate::backlog::{Backlog, BacklogEntry};
 use crate::candidates::TakeCandidates;
@@ -92,6 +93,8 @@ struct LeaderQueue {
     waiting: Backlog<Client>,
     /// Proposals that other nodes want settled. They go first.
     settlements: VecDeque<QueuedSettlement>,
+    /// The settlements that this node is passing on to better leaders.
+    passed_on: PassedOn,
     /// `None` while a task decides the queue.
     term: Option<LeaderTerm>,
     /// The candidates that follow the leader's proposals.

@@ -38,7 +38,13 @@ pub async fn settle(
         shard,
         register: Box::new(register.clone()),
     };
-    let better = succession.better_settlers(from);
+    let passing = queues.of(shard).passed_on.begin(from, register.accepted);
+    let has_circled = passing.is_none() && from != router.node();
+    let better = if has_circled {
+        Vec::new()
+    } else {
+        succession.better_settlers(from)
+    };
     let deadline = settle_deadline(&succession, queues.of(shard).pace.takeover_ms());
     let settlement = settle_at(router, queues, better, &request, deadline).await;
     if settlement != Settlement::Failed {
@@ -60,6 +66,28 @@ pub async fn settle(
     answered.await.unwrap_or(Settlement::Failed)
 }
 
+/// The settlements of one shard that this node is passing on, each with its sender.
+///
+/// Nodes may rank each other differently, so a settlement can travel in a circle. A node that
+/// receives it from the same sender again settles the proposal itself.
+#[derive(Default)]
+pub(super) struct PassedOn(Vec<Weak<(NodeId, ProposalId)>>);
+
+impl PassedOn {
+    /// Records a settlement until the result is dropped. Returns `None` if it is recorded already.
+    fn begin(&mut self, from: NodeId, proposal: ProposalId) -> Option<Arc<(NodeId, ProposalId)>> {
+        self.0.retain(|other| other.strong_count() > 0);
+        let passing = Arc::new((from, proposal));
+        let mut others = self.0.iter().filter_map(Weak::upgrade);
+        if others.any(|other| other == passing) {
+            return None;
+        }
+
+        self.0.push(Arc::downgrade(&passing));
+        Some(passing)
+    }
+}
+
 /// Returns how long another leader may take to settle a proposal. `measured_ms` is the time of a
 /// takeover by this node's own waits, which is 0 if it has not led the shard recently.
 pub(super) fn settle_deadline(succession: &Succession, measured_ms: u64) -> Duration {
@@ -76,8 +104,7 @@ pub(super) async fn settle_at(
     deadline: Duration,
 ) -> Settlement {
     for node in nodes {
-        // A leader behind a cut link is left to the next node, which passes the request on.
-        if queues.finder().contender(router, node).is_behind_relay() {
+        if !queues.finder().contender(router, node).takes_settlements() {
             continue;
         }
 
@@ -170,4 +197,29 @@ fn settle_if_due(
         tokio::spawn(async move { settle(&router, &queues, router.node(), shard, register).await });
     }
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_settlement_that_returns_from_the_same_sender_is_not_passed_on_again() {
+        let [sender, other] = [1, 2].map(|number| NodeId([number; 32]));
+        let proposal = ProposalId::default();
+        let later = ProposalId {
+            time: 1,
+            ..proposal
+        };
+        let mut passed_on = PassedOn::default();
+
+        let passing = passed_on.begin(sender, proposal);
+        assert!(passing.is_some());
+        assert!(passed_on.begin(sender, proposal).is_none());
+        assert!(passed_on.begin(other, proposal).is_some());
+        assert!(passed_on.begin(sender, later).is_some());
+
+        drop(passing);
+        assert!(passed_on.begin(sender, proposal).is_some());
+    }
 }

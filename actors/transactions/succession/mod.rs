@@ -13,7 +13,8 @@ use crate::core::Event;
 use std::fmt;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    CONDITIONAL_PAUSES_MS, PHASE_OVERHEAD_MS, STALLED_AFTER_MS, TAKEOVER_PHASES,
+    CONDITIONAL_PAUSES_MS, PHASE_OVERHEAD_MS, PING_INTERVAL_BUSY_MS, STALLED_AFTER_MS,
+    TAKEOVER_PHASES,
 };
 use troupe_base::probation::RecentHealth;
 use troupe_shard::WriteError;
@@ -85,6 +86,13 @@ pub(crate) struct Contender {
 impl Contender {
     pub(crate) fn is_behind_relay(&self) -> bool {
         self.relay.is_some() && !self.link.works()
+    }
+
+    /// Returns whether a proposal may be sent to the replica for settlement. A link that does not
+    /// work would hold up the proposal's clients until the link is given up. A leader behind a
+    /// relay is reached through the next replica, which passes the proposal on.
+    pub(crate) fn takes_settlements(&self) -> bool {
+        self.link.works()
     }
 
     pub(crate) fn answers(&self) -> bool {
@@ -177,22 +185,9 @@ impl Succession {
     /// The replicas that are asked to settle a proposal of `from` before this node does so itself,
     /// which would interrupt them.
     pub(crate) fn better_settlers(&self, from: NodeId) -> Vec<NodeId> {
-        // Nodes may rank each other differently. A proposal that is only passed forward in the
-        // layout's order makes no circle.
-        let is_forward = |node: NodeId| {
-            let in_order = self.contenders.iter().map(|contender| contender.node);
-            in_order
-                .take_while(|other| *other != self.own)
-                .any(|other| other == node)
-        };
-
-        let better = self
-            .ranking()
-            .into_iter()
-            .take_while(|node| *node != self.own);
-        better
-            .filter(|node| *node != from && (from == self.own || is_forward(*node)))
-            .collect()
+        let ranking = self.ranking().into_iter();
+        let better = ranking.take_while(|node| *node != self.own);
+        better.filter(|node| *node != from).collect()
     }
 
     /// The replicas that are less fit than the first.
@@ -279,7 +274,7 @@ pub(crate) enum LeaderRole {
 /// came, or if another leader turns out to be at work.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tenure {
-    /// Rises whenever this node ranks first, or pauses for a rival.
+    /// Rises whenever this node ranks first, pauses for a rival, or has handed a proposal over.
     generation: u64,
 }
 
@@ -305,6 +300,12 @@ impl Tenure {
     /// Notes the present role.
     pub(crate) fn observe(&mut self, leader_role: LeaderRole) {
         self.generation += u64::from(leader_role == LeaderRole::First);
+    }
+
+    /// Notes that another leader has settled a proposal of this node. That leader is at work, so a
+    /// substitute yields the requests that were queued during the hand-over.
+    pub(crate) fn handed_over(&mut self) {
+        self.generation += 1;
     }
 
     /// The error with which a queued request is sent on to another replica; `None` if it stays.
@@ -359,7 +360,11 @@ impl Tenure {
     ) -> u64 {
         // The rival of the first leader has mostly gone, or is about to yield.
         let expects_no_rival = is_first && pause_ms == CONDITIONAL_PAUSES_MS[0];
-        let rival_ms = if expects_no_rival { 0 } else { takeover_ms };
+        let rival_ms = if expects_no_rival {
+            0
+        } else {
+            granted_ms(pause_ms, takeover_ms)
+        };
 
         // The rival may be a better leader that works again, or one that has never refused these
         // requests, because their node had another layout. If it is busy it wins every turn, however
@@ -369,18 +374,19 @@ impl Tenure {
     }
 }
 
-/// Returns the time that an outbid leader grants its rival for a takeover, in the pause
-/// [`Effect::Pause`](crate::core::Effect::Pause) of `pause_ms`.
+/// Returns the time that an outbid leader grants its rival, in the pause
+/// [`Effect::Pause`](crate::core::Effect::Pause) of `pause_ms`. That is at most `takeover_ms`.
 ///
-/// `measured_ms` comes from the leader's own recent waits, which a dead link or a slow disk may
-/// have inflated, so it is limited to `expected_ms` ([`Succession::expected_takeover_ms`]). The
-/// limit doubles with each pause after the second, because large proposals do take longer.
-pub(crate) fn granted_takeover_ms(pause_ms: u64, measured_ms: u64, expected_ms: u64) -> u64 {
+/// Two replicas mostly compete only until the next ping makes their rankings agree. The rival then
+/// yields, and the rest of a long pause would stop the shard. So the first two pauses last about as
+/// long as the wait for a ping, however slow the disks are. The limit doubles with each further
+/// pause, because a rival that stays needs the time of a whole takeover.
+fn granted_ms(pause_ms: u64, takeover_ms: u64) -> u64 {
     let later_pauses = CONDITIONAL_PAUSES_MS.iter().skip(2);
     let doublings = later_pauses
         .filter(|later_ms| **later_ms <= pause_ms)
         .count();
-    measured_ms.min(expected_ms << doublings)
+    takeover_ms.min(PING_INTERVAL_BUSY_MS << doublings)
 }
 
 /// Why a shard's transactions have left their previous leader.

@@ -122,7 +122,10 @@ fn a_request_to_settle_is_passed_on_only_to_better_leaders() {
     let seen = seen_by(1, [Steady; 3], [WELL, SLOW, WELL]);
     assert_eq!(seen.better_settlers(node(1)), [0, 2].map(node));
     assert_eq!(seen.better_settlers(node(2)), [node(0)]);
-    assert!(seen.better_settlers(node(0)).is_empty());
+    assert_eq!(seen.better_settlers(node(0)), [node(2)]);
+
+    let first = seen_by(1, [Steady; 3], [SLOW, WELL, WELL]);
+    assert!(first.better_settlers(node(2)).is_empty());
 }
 
 #[test]
@@ -139,13 +142,23 @@ fn a_substitute_yields_a_request_unless_the_better_leader_has_just_refused_it() 
             .is_none()
     );
 
-    for takeover_ms in [0, 48, 1000] {
+    for takeover_ms in [0, 48, 500] {
         let mut outbid = tenure;
         let pause_ms = outbid.pause(false, CONDITIONAL_PAUSES_MS[0], takeover_ms, 0);
         assert_eq!(pause_ms, takeover_ms);
         let interruption = outbid.interruption(LeaderRole::Substitute, &group);
         assert!(matches!(interruption, Some(Event::Superseded)));
     }
+}
+
+#[test]
+fn a_substitute_yields_the_requests_that_were_queued_during_its_hand_over() {
+    let mut tenure = Tenure::default();
+    let during = tenure.admit(false, false);
+    tenure.handed_over();
+    let later = tenure.admit(false, false);
+    let refusals = [during, later].map(|request| tenure.refusal(LeaderRole::Substitute, request));
+    assert_eq!(refusals, [Some(WriteError::Yielded), None]);
 }
 
 #[test]
@@ -163,12 +176,26 @@ fn a_dead_link_or_one_slow_disk_does_not_lengthen_the_expected_takeover() {
 }
 
 #[test]
-fn long_waits_lengthen_a_pause_only_once_the_expected_time_has_proved_too_short() {
-    let granted = |measured_ms| {
-        CONDITIONAL_PAUSES_MS.map(|pause_ms| granted_takeover_ms(pause_ms, measured_ms, 600))
+fn a_leader_grants_a_whole_takeover_only_to_a_rival_that_outlasts_the_pings() {
+    let pauses = |is_first, takeover_ms| {
+        let mut tenure = Tenure::default();
+        CONDITIONAL_PAUSES_MS.map(|pause_ms| tenure.pause(is_first, pause_ms, takeover_ms, 0))
     };
-    assert_eq!(granted(4000), [600, 600, 1200, 2400, 4000]);
-    assert_eq!(granted(16), [16; 5]);
+    assert_eq!(pauses(true, 4000), [0, 500, 1000, 2000, 4000]);
+    assert_eq!(pauses(false, 1600), [500, 500, 1000, 1600, 1600]);
+    assert_eq!(pauses(false, 16), [16; 5]);
+}
+
+#[test]
+fn a_proposal_is_handed_over_only_on_a_link_that_carries_large_packets() {
+    for link in [Steady, Healed, Untried, Silent, Down] {
+        for relay in [None, Some(node(2))] {
+            let mut other = seen_by(0, [link; 3], [WELL; 3]).contenders[1];
+            other.relay = relay;
+            let is_proven = matches!(link, Steady | Healed);
+            assert_eq!(other.takes_settlements(), is_proven, "{link:?}");
+        }
+    }
 }
 
 #[test]
