@@ -12,7 +12,9 @@ pub(super) fn data_loss(engine: &Engine) -> JobReport {
     let mut report = JobReport::default();
     if let Some(warning) = data_loss_warning(engine) {
         let advice = match engine.data_loss.unrecoverable_shards() {
-            0 => "start its peers, and wait. Only if a peer will not come back, for example because it was replaced, accept",
+            0 => {
+                "start its peers, and wait. Only if a peer will not come back, for example because it was replaced, accept"
+            }
             _ => "restore a snapshot, or accept",
         };
         let text = format!("{warning}: {advice} the data loss with `troupe repair lost-data`");
