@@ -60,7 +60,7 @@ export class Caller {
   #atHand
   /** When `AccessDenied` last had them renewed. */
   #deniedAt = -Infinity
-  /** Whether the credentials got `AccessDenied`, and their renewal has not succeeded yet. */
+  /** Whether the credentials were refused, and their renewal has not succeeded yet. */
   #isSuspect = false
   #region
   #timeoutMs
@@ -154,11 +154,21 @@ export class Caller {
     return this.#current
   }
 
-  /** Makes the next call ask the function for credentials again. False if there is none. */
-  dropCredentials() {
-    if (typeof this.#source !== 'function') return false
-    this.#atHand = undefined
-    return true
+  /**
+   * Marks the credentials for renewal, and keeps them until it succeeds. Returns false if there is
+   * no function.
+   */
+  suspectCredentials() {
+    this.#isSuspect = typeof this.#source === 'function'
+    return this.#isSuspect
+  }
+
+  /**
+   * Renews credentials that are marked for renewal. If the function fails, the next refused call
+   * reports that.
+   */
+  async renewSuspectCredentials(signal) {
+    if (this.#atHand) await this.credentials(this.#timeoutMs, signal, true).catch(() => {})
   }
 
   /** The present time, or the nodes' if this machine's clock was found wrong. */
@@ -336,7 +346,10 @@ export class Caller {
     if (!hasEnded && code !== 'AccessDenied') return false
     if (!refused || typeof this.#source !== 'function') return false
     if (refused !== this.#atHand) return true
-    if (hasEnded) return this.dropCredentials()
+    if (hasEnded) {
+      this.#atHand = undefined
+      return true
+    }
 
     // A node does not reveal whether a key is deleted or only lacks a permission. So other calls
     // keep the credentials until the function has returned new ones.
@@ -366,7 +379,7 @@ export class Caller {
         throw this.#refusal(call, answer)
       }
       const result = parsing(call, () => parse(answer))
-      this.#noteNode(answer.headers)
+      this.#noteNode(answer.headers, answer.headAt)
       if (!call.isProbe) this.#progress.noteService()
       return result
     } catch (error) {
@@ -376,16 +389,19 @@ export class Caller {
 
   #refusal(call, answer) {
     const error = refusal(call, answer)
-    if (error.code !== FOREIGN) this.#noteNode(answer.headers)
+    if (error.code !== FOREIGN) this.#noteNode(answer.headers, answer.headAt)
     if (!call.isProbe && !isTransient(error)) this.#progress.noteService()
     return error
   }
 
-  /** Learns from an answer that is known to be a node's. */
-  #noteNode(headers) {
+  /**
+   * Learns from an answer that is known to be a node's. `Date` is compared with the time at which
+   * the head arrived, because the body may have taken minutes.
+   */
+  #noteNode(headers, headAt = Date.now()) {
     this.#knowsCluster = true
     const date = headers.get('date')
-    const skew = date ? Date.parse(date) - this.now() : 0
+    const skew = date ? Date.parse(date) - (headAt + this.#clockOffsetMs) : 0
     if (Math.abs(skew) > CLOCK_SKEW_MAX_MS) this.#clockOffsetMs += skew
   }
 

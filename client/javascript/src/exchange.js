@@ -24,6 +24,8 @@ export class Exchange {
   #transport
   #abort = () => this.close()
   #releaseSlot
+  /** When the head of the response arrived, by this machine's clock. */
+  #headAt
   #isClosed = false
 
   constructor(endpoint, call, { target, headers, timeoutMs, isFrozen }) {
@@ -50,6 +52,7 @@ export class Exchange {
     this.response = await this.#await(
       this.#transport.send(this.endpoint, this.#call, this.#target, this.#headers),
     )
+    this.#headAt = Date.now()
   }
 
   /** The next text of the body, or undefined at its end. */
@@ -84,7 +87,7 @@ export class Exchange {
       })
     }
     this.#finish()
-    return { ok, status, headers, text }
+    return { ok, status, headers, text, headAt: this.#headAt }
   }
 
   /** The error of a call that this request carried, and whose answer `cause` has prevented. */

@@ -82,7 +82,7 @@ export class Receiver {
     }
   }
 
-  #backOff(error) {
+  async #backOff(error) {
     const session = this.#session
     // A node ends a watch when its credentials end. That is no outage: the next watch renews them,
     // or is denied.
@@ -91,8 +91,9 @@ export class Receiver {
     if (hasOutlivedCredentials) return backoff(1, BACKOFF_MS, session.signal)
 
     session.isFollowing = false
-    if (error instanceof Denied) session.caller.dropCredentials()
-    return session.backOff(session.receiving, error, this.asked)
+    if (error instanceof Denied) session.caller.suspectCredentials()
+    await session.backOff(session.receiving, error, this.asked)
+    if (error instanceof Denied) await session.caller.renewSuspectCredentials(session.signal)
   }
 
   async #idle(signal) {

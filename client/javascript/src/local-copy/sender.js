@@ -170,15 +170,16 @@ export class Sender {
         for (const write of writes) await this.#markRefused(step, write, refusal)
       }
     })
+    await this.#session.caller.renewSuspectCredentials(this.#session.signal)
   }
 
   /**
-   * Once until all edits are confirmed or refused. True if the next batch has other credentials.
+   * Once until all edits are confirmed or refused. True if the credentials are to be renewed.
    */
   #renewCredentials() {
     if (this.#hasNewCredentials) return false
     this.#hasNewCredentials = true
-    return this.#session.caller.dropCredentials()
+    return this.#session.caller.suspectCredentials()
   }
 
   async #markRefused(step, write, refusal) {

@@ -37,7 +37,7 @@ export class Syncer {
       await readReceipt(this.#partition, this.#disk.state.receipt, this.#disk.closed)
       return true
     } catch (error) {
-      if (error instanceof Denied) Partition.callerOf(this.#partition).dropCredentials()
+      if (error instanceof Denied) Partition.callerOf(this.#partition).suspectCredentials()
       return false
     }
   }

@@ -133,6 +133,8 @@ class Answer:
     headers: Mapping[str, str]
     body: object
     """The bytes, or from a pipeline the JSON that was parsed with its line."""
+    head_at: float
+    """The Unix time at which the head arrived, by this machine's clock."""
 
     def json(self) -> Any:
         return json.loads(self.body.decode()) if isinstance(self.body, bytes) else self.body
@@ -440,7 +442,7 @@ class Caller:
             connection = yield from self._send(endpoint, call, call.waits)
             response = connection.response
             if response.status < 300 and response.headers.get("content-type", "").startswith("text/event-stream"):
-                self._note_node(response.headers)
+                self._note_node(response.headers, response.head_at)
                 return endpoint, connection
             with connection:
                 if response.status < 300:
@@ -662,7 +664,7 @@ class Caller:
             result = parse(answer)
         except PARSE_ERRORS as error:
             raise garbled(call, answer.headers, error) from error
-        self._note_node(answer.headers)
+        self._note_node(answer.headers, answer.head_at)
         if call is not PROBE:
             self._progress.note_service()
         return result
@@ -670,7 +672,7 @@ class Caller:
     def _refusal(self, call: Call, answer: Answer) -> K2VError:
         error = _classify(call, answer)
         if error.code != FOREIGN:
-            self._note_node(answer.headers)
+            self._note_node(answer.headers, answer.head_at)
             if call is not PROBE and not is_transient(error):
                 self._progress.note_service()
         return in_answer(answer.headers, error)
@@ -718,12 +720,15 @@ class Caller:
         is_valid = isinstance(parent, str) and parent.isascii() and parent.isprintable()
         return arguments.check("traceparent", parent, str) if is_valid else None
 
-    def _note_node(self, headers: Mapping[str, str]) -> None:
-        """Learns from an answer that is known to be a node's."""
+    def _note_node(self, headers: Mapping[str, str], head_at: float) -> None:
+        """Learns from an answer that is known to be a node's.
+
+        `Date` is compared with the time at which the head arrived, because the body may have taken minutes.
+        """
         self._knows_cluster = True
         if date := headers.get("date"):
             try:
-                offset = _parse_date(date) - time.time()
+                offset = _parse_date(date) - head_at
             except (ValueError, OverflowError) as error:
                 reraise_if_from_handler(error)
             else:
@@ -791,7 +796,7 @@ def read_answer(call: Call, connection: Connection, progress: LineProgress | Non
         # A TLS port refuses plain HTTP without reading it all, which resets the connection.
         if connection.response.status != 400:
             raise in_answer(headers, _lost(call, f"the answer broke off: {error!r}")) from error
-    return Answer(connection.response.status, headers, bytes(body))
+    return Answer(connection.response.status, headers, bytes(body), connection.response.head_at)
 
 
 def _is_recorded(error: K2VError) -> bool:

@@ -4,6 +4,7 @@ import inspect
 import math
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TypeAlias
 
 from . import _arguments as arguments
@@ -30,7 +31,7 @@ class CredentialSource:
         """The call of the function whose result no operation has received yet."""
         self._denied_at = -math.inf
         self._is_suspect = False
-        """Whether the held credentials got `AccessDenied`, and their renewal has not succeeded yet."""
+        """Whether the held credentials were refused, and their renewal has not succeeded yet."""
 
     def get(self, timeout: float, *, was_refused: bool = False) -> Steps[Credentials]:
         """Returns the credentials, and waits for the function for at most `timeout`.
@@ -76,9 +77,16 @@ class CredentialSource:
             self._is_suspect = True
         return bool(self._function)
 
-    def forget(self) -> bool:
-        """Has the function asked again, because it may grant more by now. False if there is no function."""
-        return self.renew(self.held)
+    def suspect(self) -> bool:
+        """Marks the credentials for renewal, and keeps them until it succeeds. Returns false without a function."""
+        self._is_suspect = bool(self._function)
+        return self._is_suspect
+
+    def renew_suspect(self) -> Steps[None]:
+        """Renews credentials that are marked for renewal. If the function fails, the next refused call reports that."""
+        if self.held:
+            with suppress(Denied, Unavailable):
+                yield from self.get(self._patience, was_refused=True)
 
     def _ask(self, timeout: float) -> Steps[Credentials]:
         assert self._function

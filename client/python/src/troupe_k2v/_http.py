@@ -251,6 +251,8 @@ class Response:
 
     def reset(self) -> None:
         self.status = 0
+        self.head_at = 0.0
+        """The Unix time at which the head arrived, by this machine's clock."""
         self.headers: dict[str, str] = {}
         self.body: list[bytes] = []
         self.is_complete = False
@@ -291,6 +293,7 @@ class Response:
         # An interim answer, such as 103, precedes the real one.
         if (status := self._parser.get_status_code()) >= 200:
             self.status = status
+            self.head_at = time.time()
             self.keeps_alive = self._parser.should_keep_alive()
 
     def on_body(self, data: bytes) -> None:

@@ -172,7 +172,7 @@ class Pipeline:
             except PARSE_ERRORS as error:
                 reraise_if_from_handler(error)
             # No call can parse this, so each takes it for a garbled answer.
-            return Answer(connection.response.status, connection.response.headers, b"")
+            return Answer(connection.response.status, connection.response.headers, b"", connection.response.head_at)
 
     def _read_refusal(self, call: Call, connection: Connection) -> Steps[Outcome]:
         try:
@@ -191,7 +191,7 @@ class Pipeline:
         while len(rest) <= limits.PIPELINE_LINE_BYTES_MAX and (chunk := (yield from connection.read())):
             *lines, rest = (rest + chunk).split(b"\n")
             for line in lines:
-                index, outcome = _decode(line, common)
+                index, outcome = _decode(line, common, connection.response.head_at)
                 # A repeated or foreign index raises, because no later line could be trusted.
                 self._answered.append((self._unanswered.pop(index), outcome))
 
@@ -245,8 +245,9 @@ def _encode(call: Call) -> bytes:
         return b""
 
 
-def _decode(line: bytes, common_headers: Mapping[str, str]) -> tuple[int, Outcome]:
+def _decode(line: bytes, common_headers: Mapping[str, str], head_at: float) -> tuple[int, Outcome]:
     fields, _ = DECODER.raw_decode(line.decode())
     if fields.get("alone"):
         return fields["index"], None
-    return fields["index"], Answer(int(fields["status"]), {**common_headers, **fields["headers"]}, fields["body"])
+    headers = {**common_headers, **fields["headers"]}
+    return fields["index"], Answer(int(fields["status"]), headers, fields["body"], head_at)

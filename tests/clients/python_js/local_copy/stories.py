@@ -165,6 +165,30 @@ def a_device_that_may_not_write_goes_on_reading(user: User, kind) -> None:
 
 
 @for_each_kind
+def a_denied_write_stops_no_reads_while_the_backend_is_down(user: User, kind) -> None:
+    # The copy starts with the first credentials, and its bucket gets the second after the denial.
+    left = [user.credentials(write=False) for _ in range(2)]
+    failures = []
+
+    def issue() -> dict:
+        if left:
+            return left.pop()
+        failures.append(True)
+        return {}
+
+    device = kind()
+    device.call("close")
+    device.open_copy(issue)
+    device.sync()
+    device.call("set", {"mine": "kept"})
+    wait_until("the renewal fails", lambda: failures)
+
+    device.link.cut_streams()
+    user.partition.set("theirs", "read")
+    wait_until("a new watch delivers the change", lambda: "theirs" in device.call("entries"))
+
+
+@for_each_kind
 def tabs_share_one_copy_and_erase_it_only_knowingly(user: User, kind) -> None:
     device = kind()
     device.open()

@@ -73,3 +73,4 @@ class Raw:
     content_type: str = "application/json"
     length: int | None = None
     """What the head announces. A shorter body breaks off."""
+    headers: tuple[tuple[str, str], ...] = ()

@@ -226,7 +226,7 @@ class Node:
         if isinstance(fault, Raw):
             pieces = [fault.body] if isinstance(fault.body, str) else fault.body
             length = {} if fault.length is None else {"content-length": fault.length}
-            yield self._head(fault.status, {"content-type": fault.content_type, **length})
+            yield self._head(fault.status, {"content-type": fault.content_type, **length, **dict(fault.headers)})
             yield from pieces
             return
         if request.kind == "watch" and name in (None, "cut"):

@@ -6,7 +6,7 @@ from functools import partial
 from itertools import pairwise, permutations, product
 
 from faults import FAULTS, Fault, Late, Raw, slow
-from node import EVENTS, STREAM, WATCHED, Attempt, Node, event, item_event
+from node import EVENTS, STREAM, TOKEN, WATCHED, Attempt, Node, event, item_event
 from store import Job, encode
 from trial import Client, Trial, step
 
@@ -354,6 +354,17 @@ def id_stays_although_the_clock_is_corrected(client: Client) -> None:
         node.plan(5, lambda node=node, jump=jump: setattr(node, "clock_offset", jump))
         trial = client.run(node, step("incr", "a"))
         assert trial.last.value == 1 and len(ids(node.attempts)) == 1
+
+
+def slow_download_sets_no_clock(client: Client) -> None:
+    body = json.dumps([encode("1")])
+    for pauses in (2, 8):
+        node = Node([Raw((*(" ", 20.0) * pauses, body), headers=((TOKEN, "t1"), ("x-troupe-etag", '"e1"')))])
+        trial = client.run(node, step("get", "a"), step("incr", "a"))
+        assert trial.results == ["1", 1]
+        [write] = node.sent("transact")
+        age = node.wall - int(write.request.id.split("-")[0]) / 1000
+        assert abs(age) < 5, "the client has adopted the time at which the download began"
 
 
 def date_of_a_proxy_sets_no_clock(client: Client) -> None:

@@ -96,8 +96,10 @@ class Receiver:
 
         self._session.is_following = False
         if isinstance(error, Denied):
-            self._partition._caller.credentials.forget()
+            self._partition._caller.credentials.suspect()
         await self._session.back_off(self._session.receiving, error, self.asked)
+        if isinstance(error, Denied):
+            await remote.renew_suspect_credentials(self._partition)
 
     def _report(self, *, is_receiving: bool) -> None:
         self._session.is_receiving = is_receiving

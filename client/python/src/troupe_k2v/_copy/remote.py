@@ -72,6 +72,11 @@ def count_items(partition: BasePartition) -> Steps[int]:
     return partition._caller.call(call, lambda answer: int(answer.json()["partitionKeys"][0]["entries"]))
 
 
+@as_method
+def renew_suspect_credentials(partition: BasePartition) -> Steps[None]:
+    return partition._caller.credentials.renew_suspect()
+
+
 def remove_receipts(partition: Partition, unused_seconds: float) -> int:
     removed = 0
     for item in partition.items(prefix=RECEIPTS):

@@ -109,6 +109,7 @@ class Sender:
                 self._has_just_broken_off = error.status is None
                 raise
             self._refused(batch, refusal)
+            await remote.renew_suspect_credentials(self._partition)
         else:
             self._confirmed(batch, stamp)
             if len(writes) < limits.COPY_BATCH_ITEMS_MAX:
@@ -169,11 +170,11 @@ class Sender:
                 self._mark_refused(step, write, refusal)
 
     def _renew_credentials(self) -> bool:
-        """Once until all edits are confirmed or refused. Returns whether the next batch has other credentials."""
+        """Once until all edits are confirmed or refused. Returns whether the credentials are to be renewed."""
         if self._has_new_credentials:
             return False
         self._has_new_credentials = True
-        return self._partition._caller.credentials.forget()
+        return self._partition._caller.credentials.suspect()
 
     def _mark_refused(self, step: Step, write: ItemWrite, refusal: SyncError) -> None:
         record = step.record(write.key)

@@ -137,7 +137,7 @@ class Syncer:
                 self.restore_rank()
             except K2VError as error:
                 if isinstance(error, Denied):
-                    self._partition._caller.credentials.forget()
+                    self._partition._caller.credentials.suspect()
 
     async def _lead(self) -> None:
         while True:

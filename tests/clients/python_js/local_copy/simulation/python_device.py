@@ -4,6 +4,7 @@ import asyncio
 import logging
 import sqlite3
 import sys
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -112,6 +113,7 @@ class Connection:
         self.response = Exchange(method, f"http://{self._host}{target}", headers, body, self._wake)
         clock.current_thread().process.exchanges.append(self.response)
         yield from self._await(lambda: self.response.unread)
+        self.response.head_at = time.time()
 
     def read(self):
         yield from self._await(lambda: self.response.unread or self.response.is_complete)
