@@ -16,6 +16,7 @@ use crate::trace::request_id;
 use crate::{limits, outage, trace};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
+use http::header::DATE;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
@@ -310,7 +311,8 @@ impl K2vClient {
             _ => limits::ERROR_BODY_BYTES_MAX,
         };
 
-        let (head, body) = response.into_parts();
+        let (mut head, body) = response.into_parts();
+        let head_received = Instant::now();
         let body = match read_body(body, bytes_max, Duration::MAX, || {}).await {
             // Callers act on the list of failed items, and a repetition gets the same list.
             Err(error) if head.status == StatusCode::PRECONDITION_FAILED => {
@@ -322,6 +324,10 @@ impl K2vClient {
 
         let remote = remote_error(head.status, &head.headers, &body);
         if !remote.is_foreign() {
+            // After a slow download, the date no longer shows the node's present time.
+            if head_received.elapsed() > limits::CLOCK_DIFFERENCE_MAX / 2 {
+                head.headers.remove(DATE);
+            }
             self.observe_node(chosen, &head.headers);
         }
         Err(remote.into())
