@@ -106,6 +106,7 @@ impl<'r> EffectRunner<'r> {
         let deadline = settle_deadline(&succession, takeover_ms);
         let mut others = succession.ranking();
         others.retain(|node| *node != router.node());
+        let hand_over = queues.of(shard).begin_hand_over();
         Box::pin(async move {
             let request = Message::Settle {
                 version: layout.version().number,
@@ -113,6 +114,8 @@ impl<'r> EffectRunner<'r> {
                 register,
             };
             let settlement = settle_at(router, queues, others, &request, deadline).await;
+            drop(hand_over);
+
             let verdict = settlement.verdict();
             if verdict.is_some() {
                 queues.of(shard).tenure.handed_over();

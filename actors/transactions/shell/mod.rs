@@ -28,7 +28,8 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{Partition, ShardIndex};
 use troupe_base::limits::{
-    JOB_TIME_SETBACK_MS_MAX, PROBATION_S, STALL_CHECK_MS, TAKEOVER_MS_MAX, TAKEOVER_PHASES,
+    CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, PROBATION_S, STALL_CHECK_MS, TAKEOVER_MS_MAX,
+    TAKEOVER_PHASES,
 };
 use troupe_base::lock;
 use troupe_base::request_context::{CorrelationIds, RequestOrigin};
@@ -95,6 +96,8 @@ struct LeaderQueue {
     settlements: VecDeque<QueuedSettlement>,
     /// The settlements that this node is passing on to better leaders.
     passed_on: PassedOn,
+    /// Alive while the queue's task waits for another leader to settle its proposal.
+    hand_over: Weak<()>,
     /// `None` while a task decides the queue.
     term: Option<LeaderTerm>,
     /// The candidates that follow the leader's proposals.
@@ -118,6 +121,19 @@ impl LeaderQueue {
         self.settlements
             .retain(|queued| tenure.refusal(leader_role, queued.terms).is_none());
         self.refuse(|client| tenure.refusal(leader_role, client.terms));
+    }
+
+    /// Refuses all settlements until the result is dropped. The leader that this node waits for may
+    /// pass a settlement on to this node, and then each would wait for the other.
+    fn begin_hand_over(&mut self) -> Arc<()> {
+        let hand_over = Arc::new(());
+        self.hand_over = Arc::downgrade(&hand_over);
+        self.settlements.clear();
+        hand_over
+    }
+
+    fn takes_settlement(&self) -> bool {
+        self.hand_over.strong_count() == 0 && self.settlements.len() < CONDITIONAL_QUEUE_MAX
     }
 
     fn refuse(&mut self, refusal: impl Fn(&Client) -> Option<WriteError>) {
@@ -376,6 +392,15 @@ pub(super) async fn wait_while(end: Instant, holds: impl Fn() -> bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_settlement_is_queued_behind_a_hand_over() {
+        let mut queue = LeaderQueue::default();
+        let hand_over = queue.begin_hand_over();
+        assert!(!queue.takes_settlement());
+        drop(hand_over);
+        assert!(queue.takes_settlement());
+    }
 
     /// Regression: a leader whose disk had recovered met its substitute, and paused for seconds.
     #[test]

@@ -8,9 +8,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::limits::{
-    CONDITIONAL_QUEUE_MAX, PROPOSAL_IDLE_MS, PROPOSAL_REMINDER_TICKS, SETTLE_TIMEOUT_S,
-};
+use troupe_base::limits::{PROPOSAL_IDLE_MS, PROPOSAL_REMINDER_TICKS, SETTLE_TIMEOUT_S};
 use troupe_base::process::used_shards;
 use troupe_quorum::message::transaction::Settlement;
 use troupe_quorum::message::{Message, decode};
@@ -54,7 +52,7 @@ pub async fn settle(
     let (answer, answered) = oneshot::channel();
     let is_first = queues.finder().is_first(router, shard);
     submit(router, queues, shard, |queue| {
-        if queue.settlements.len() < CONDITIONAL_QUEUE_MAX {
+        if queue.takes_settlement() {
             let terms = queue.tenure.admit(is_first, false);
             queue.settlements.push_back(QueuedSettlement {
                 register,
