@@ -45,6 +45,8 @@ pub struct History {
     is_unconfirmed_copy: AtomicBool,
     /// The newest layout version for which this process has received shards.
     received_for: AtomicU64,
+    /// The shards that [`History::received`] has recorded in this process, by layout version.
+    received_shards: Mutex<BTreeMap<u64, ShardSet>>,
     /// The newest stamp that proves a rollback, until it is handled.
     rollback_proof: Mutex<Option<HistoryStamp>>,
     rollback_proved: Notify,
@@ -65,6 +67,7 @@ impl History {
             next_mark: AtomicU64::default(),
             is_unconfirmed_copy: AtomicBool::default(),
             received_for: AtomicU64::default(),
+            received_shards: Mutex::default(),
             rollback_proof: Mutex::default(),
             rollback_proved: Notify::new(),
             rollback_alarm: Mutex::default(),
@@ -165,13 +168,23 @@ impl History {
     /// Records that this node has only now received `shards`, for a layout version. What it knew of
     /// them in an earlier one went with their rows, and may have been lost since.
     ///
+    /// A repeated call keeps what the node has adopted since the first call, because the node may
+    /// already have reported the shards, and reads may move to it at any moment.
+    ///
     /// # Errors
     /// [`PersistError`].
     pub async fn received(&self, version: u64, shards: &ShardSet) -> Result<(), PersistError> {
         if self.received_for.fetch_max(version, Ordering::Relaxed) < version {
             self.end_timeline();
         }
-        self.disown(shards).await
+
+        let recorded = lock(&self.received_shards).get(&version).copied();
+        let shards = &shards.without(&recorded.unwrap_or_default());
+        self.disown(shards).await?;
+
+        let mut received = lock(&self.received_shards);
+        received.entry(version).or_default().extend_with(shards);
+        Ok(())
     }
 
     /// Vouches for nothing that has happened to `shards` so far, because rows are gone while the

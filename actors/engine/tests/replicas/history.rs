@@ -208,6 +208,28 @@ fn a_replica_that_has_lost_or_received_a_shard_no_longer_vouches_for_its_past() 
     });
 }
 
+/// Regression: a repeated report dropped the adopted history just as reads moved to the node.
+#[test]
+fn a_replica_keeps_what_it_has_adopted_until_it_receives_the_shard_for_a_later_version() {
+    with_nodes(1, 1, async |cluster| {
+        let history = cluster.nodes[0].replicas.router().history();
+        let shards: ShardSet = [partition("pk").shard()].into_iter().collect();
+        let source = StoreChange {
+            timeline: Timeline::new(7),
+            commit_number: 40,
+        };
+        history.received(2, &shards).await.expect("the disk works");
+        let adopted = history.adopt(vec![vec![(source, shards)]]).await;
+        adopted.expect("the disk works");
+
+        history.received(2, &shards).await.expect("the disk works");
+        assert_eq!(history.shards_with(source), shards);
+
+        history.received(3, &shards).await.expect("the disk works");
+        assert_eq!(history.shards_with(source), ShardSet::default());
+    });
+}
+
 #[test]
 fn an_accepted_loss_of_rows_takes_their_shards_out_of_the_history() {
     with_cluster(async |cluster| {
