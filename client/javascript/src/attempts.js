@@ -19,7 +19,10 @@ import { after, backoff, clamp, pause } from './time.js'
  */
 export class Attempts {
   count = 0
-  beganAt = performance.now()
+  /** When the call began, or when it last received credentials that it had waited for as an upload. */
+  readyAt = performance.now()
+  /** Whether `begin` has been called. */
+  hasBegun = false
   /** The error of an attempt that may have been applied. */
   unknown
   #call
@@ -42,15 +45,20 @@ export class Attempts {
     }
     // A poll or a watch is silent by design, so its timeout and its attempts bound it instead.
     const isBounded = call.safety === IDENTIFIED_WRITE || !call.waitMs
-    this.#end = isBounded ? this.beganAt + deadlineMs + this.#waitMs : Infinity
+    this.#end = isBounded ? this.readyAt + deadlineMs + this.#waitMs : Infinity
     // The last attempt needs its share too: a write that is cut short has an unknown outcome.
     this.throttle = new Throttle(performance.now() + deadlineMs * (1 - ATTEMPT_TIME.share))
     this.#call = call
     this.#timeoutMs = timeoutMs
   }
 
-  /** Call it before the first attempt, once the call has its id and so its body. */
+  /**
+   * Extends the deadline by the time for sending the body. Call it once, when the call has its id
+   * and so its body. An upload must also have credentials, so that it does not spend that time
+   * waiting for them.
+   */
   begin() {
+    this.hasBegun = true
     this.#waitMs += uploadMs(this.#call)
     this.#end += uploadMs(this.#call)
     if (this.#call.safety === IDENTIFIED_WRITE) {
@@ -59,8 +67,7 @@ export class Attempts {
   }
 
   /** Waits for a place in the line. False if the deadline passes there. */
-  async enter(line, progress, isRetry) {
-    const queuedAt = performance.now()
+  async enter(line, progress, isRetry, queuedAt = performance.now()) {
     const excusedMs = () => Math.max(0, progress.latest() - queuedAt)
     const timeLeftMs = () => this.#end + excusedMs() - performance.now()
     if (!await line.enter(this.#call, { signal: this.#call.signal, isRetry, timeLeftMs })) {

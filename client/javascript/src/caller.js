@@ -189,7 +189,10 @@ export class Caller {
       signal?.throwIfAborted()
       throw cause instanceof Denied
         ? cause
-        : new Unavailable(`there are no credentials: ${cause}`, { code: 'NoCredentials', cause })
+        : new Unavailable(`the function for credentials has failed: ${cause}`, {
+          code: 'NoCredentials',
+          cause,
+        })
     })
   }
 
@@ -240,9 +243,7 @@ export class Caller {
     const attempts = new Attempts(call, this.#timeoutMs, deadlineMs)
     try {
       const mustWait = line && !line.tryEnter(call)
-      if (mustWait && !await attempts.enter(line, this.#progress, false)) {
-        throw new Unavailable('nothing was sent: no node has answered the calls before this one')
-      }
+      if (mustWait && !await attempts.enter(line, this.#progress, false)) throw stillInLine()
       // An id that has aged in the line may expire before the call's deadline.
       if (mustWait) this.#identify(call)
       wait?.noteAdmission()
@@ -271,26 +272,36 @@ export class Caller {
 
   async #repeat(call, attempt, attempts, wait, line) {
     const reenter = () => line && attempts.enter(line, this.#progress, true)
-    attempts.begin()
-    wait?.prolong(uploadMs(call))
+    const begin = () => {
+      attempts.begin()
+      wait?.prolong(uploadMs(call))
+    }
+    const isUpload = line === this.#uploadLine
+    if (!isUpload) begin()
     if (this.#isSurveyDue()) await this.#survey(call.signal, attempts.allow(PROBE_TIMEOUT_MS))
 
     let wasRefused = false
     for (;;) {
       let endpoint = this.#current
       const beganAt = performance.now()
-      // An upload on a slow link can look like a frozen node, so after a failure it gets its time.
-      if (attempts.count || call.isSentOnce) {
-        call.staysUntil = performance.now() + uploadMs(call)
-      }
-      if (uploadMs(call)) this.#progress.noteUpload(attempts.beganAt, uploadMs(call))
       let credentials = wasRefused ? undefined : this.#atHand
       try {
+        if (isUpload && !credentials) {
+          credentials = await this.#credentialsForUpload(call, attempts, wasRefused)
+          endpoint = this.#current
+        }
+        if (!attempts.hasBegun) begin()
         credentials ??= await this.credentials(
           attempts.allow(this.#timeoutMs),
           call.signal,
           wasRefused,
         )
+
+        // An upload on a slow link can look like a frozen node, so after a failure it gets its time.
+        if (attempts.count || call.isSentOnce) {
+          call.staysUntil = performance.now() + uploadMs(call)
+        }
+        if (uploadMs(call)) this.#progress.noteUpload(attempts.readyAt, uploadMs(call))
         if (!isMovable(call) && this.#isSilent(endpoint, SILENCE_MAX_MS)) {
           const timeoutMs = attempts.allow(PROBE_TIMEOUT_MS)
           endpoint = await this.#findAnswering(endpoint, call.signal, timeoutMs)
@@ -338,6 +349,32 @@ export class Caller {
         attempts.checkDeadline(error)
       }
     }
+  }
+
+  /**
+   * Returns the credentials for an upload that has a place in line.
+   *
+   * The upload gives up its place while it waits for the function, and then waits for a place again.
+   * Otherwise the uploads in line would wait for the function one after another, or time out with an
+   * error that does not name the function.
+   */
+  async #credentialsForUpload(call, attempts, wasRefused) {
+    while (!this.#atHand || (wasRefused && this.#isSuspect)) {
+      this.#uploadLine.leave(call)
+      // The wait counts as time in line, or else many renewals would use up the deadline.
+      const leftAt = performance.now()
+      await this.credentials(attempts.allow(this.#timeoutMs), call.signal, wasRefused)
+      wasRefused = false
+      attempts.readyAt = performance.now()
+
+      const isRetry = attempts.hasBegun
+      if (!await attempts.enter(this.#uploadLine, this.#progress, isRetry, leftAt)) {
+        throw stillInLine()
+      }
+      // An id that has aged in the line may expire before the call's deadline.
+      if (!isRetry) this.#identify(call)
+    }
+    return this.#atHand
   }
 
   /** Whether the next attempt has other credentials than the `refused` ones, and may so pass. */
@@ -410,11 +447,25 @@ export class Caller {
   }
 
   /**
+   * Returns whether a call that is waiting for its answer should move to another endpoint.
+   *
+   * An upload that must stay with a frozen node, such as a plain write, gives up its place in line
+   * instead. Otherwise it would block the window until its timeout.
+   */
+  async #shouldMove(endpoint, call) {
+    const mayMove = isMovable(call) && performance.now() >= (call.staysUntil ?? 0)
+    if (mayMove) return await this.#isFrozen(endpoint, call)
+    if (this.#uploadLine.isBlockedBy(call) && await this.#isFrozen(endpoint, call)) {
+      this.#uploadLine.leave(call)
+    }
+    return false
+  }
+
+  /**
    * Whether the endpoint misses a probe that another one answers. A busy cluster or a slow link is
    * no reason.
    */
-  async #isFrozen(endpoint, { waitMs, signal, staysUntil = 0 }) {
-    if (performance.now() < staysUntil) return false
+  async #isFrozen(endpoint, { waitMs, signal }) {
     const patienceMs = Math.min((waitMs ?? 0) + SILENCE_MAX_MS / 2, POLL_SILENCE_MAX_MS)
     if (!this.#isSilent(endpoint, patienceMs)) return false
     return endpoint !== (await this.#findAnswering(endpoint, signal).catch(() => endpoint))
@@ -510,8 +561,9 @@ export class Caller {
     if (call.traceparent) headers.traceparent = call.traceparent
 
     const target = query.length ? `${path}?${canonicalQuery(query)}` : path
-    const mayMove = this.#endpoints.length > 1 && isMovable(call) && !call.isProbe
-    const isFrozen = mayMove && (() => this.#isFrozen(endpoint, call))
+    const isWatched = this.#endpoints.length > 1 && !call.isProbe &&
+      (isMovable(call) || uploadMs(call) > 0)
+    const isFrozen = isWatched && (() => this.#shouldMove(endpoint, call))
     return new Exchange(endpoint, call, { target, headers, timeoutMs, isFrozen })
   }
 
@@ -519,6 +571,10 @@ export class Caller {
     const bucket = `/${percentEncode(this.#bucket)}`
     return partitionKey === undefined ? bucket : `${bucket}/${percentEncode(partitionKey)}`
   }
+}
+
+function stillInLine() {
+  return new Unavailable('nothing was sent: no node has answered the calls before this one')
 }
 
 /** A ReadItem or a Transact `mayShare` a request, unless it waits or concerns a lock or a lease. */

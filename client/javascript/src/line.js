@@ -80,6 +80,11 @@ export class Line {
     }
   }
 
+  /** Returns whether `ticket` has a place while other calls are waiting for one. */
+  isBlockedBy(ticket) {
+    return this.#admitted.has(ticket) && this.#retries.size + this.#newcomers.size > 0
+  }
+
   #hasRoom() {
     return this.#admitted.size < CALLS_MAX && !this.#window?.isFull
   }

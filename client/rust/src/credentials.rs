@@ -148,9 +148,14 @@ impl CredentialSource {
 
     /// The signer, unless the function must be asked first.
     pub(crate) fn held(&self) -> Option<Arc<Signer>> {
+        self.held_for(Need::Any)
+    }
+
+    /// Returns the signer if [`Self::get`] would return it without asking the function.
+    pub(crate) fn held_for(&self, need: Need) -> Option<Arc<Signer>> {
         match self {
             Self::Fixed(signer) => Some(Arc::clone(signer)),
-            Self::Renewable(renewable) => renewable.held(Need::Any),
+            Self::Renewable(renewable) => renewable.held(need),
         }
     }
 

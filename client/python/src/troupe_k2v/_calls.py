@@ -111,6 +111,11 @@ class Call:
         """How long the body may take to reach a node. Buffers on the way hide its progress from the client."""
         return len(self.body) // limits.UPLOAD_BYTES_PER_SECOND_MIN
 
+    @property
+    def is_upload(self) -> bool:
+        """Whether the call waits in the line of uploads."""
+        return self.upload_time > 0 and self.line is Line.USUAL and not self.waits
+
     def with_id(self) -> tuple[Mapping[str, str], bytes]:
         """The query and the body as they are sent."""
         if not self.request_id:
@@ -275,14 +280,23 @@ class Attempts:
         elif call.waits:
             # A poll or a watch is silent by design, so its timeout and its attempts bound it.
             self._ends_at = math.inf
+        self._reserved = max(0, self._ends_at - self._began_at - deadline) if call.is_upload else 0
+        """The seconds that are set aside for sending the body, so that an upload does not spend them on credentials."""
+        self.ready_at = self._began_at
+        """When the call began, or when it last received credentials that it had waited for as an upload."""
+        self.has_started = False
+        """Whether `start` has been called."""
         self._last: K2VError | None = None
         self._unsettled_before = call.unsettled.request_id if call.unsettled else None
         # The last attempt needs its share too: a write that is cut short has an unknown outcome.
         self.throttle = Throttle(time.monotonic() + deadline - self._share)
 
-    def admit(self, line: Line | Upload | None, progress: LineProgress) -> Steps[None]:
-        """Waits for a place in the line, and raises if the deadline passes there."""
-        queued_at = time.monotonic()
+    def admit(self, line: Line | Upload | None, progress: LineProgress, since: float | None = None) -> Steps[None]:
+        """Waits for a place in the line, and raises if the deadline passes there.
+
+        The time in line counts from `since`, if that is given.
+        """
+        queued_at = time.monotonic() if since is None else since
 
         def excused() -> float:
             return max(0, progress.latest() - queued_at)
@@ -302,8 +316,13 @@ class Attempts:
         seconds = excused()
         self._ends_at += seconds
         self.throttle.until += seconds
+
+    def start(self, progress: LineProgress) -> None:
+        """Records that an attempt has its place and its credentials, and releases the time for sending the body."""
+        self.has_started = True
+        self._reserved = 0
         if self._call.upload_time:
-            progress.note_upload(self._began_at, self._call.upload_time)
+            progress.note_upload(self.ready_at, self._call.upload_time)
 
     def timeout(self) -> float:
         """How long the node of the next attempt may be silent."""
@@ -350,7 +369,7 @@ class Attempts:
 
     def remaining(self) -> float:
         """Seconds until the deadline of the call."""
-        return max(0, self._ends_at - time.monotonic())
+        return max(0, self._ends_at - self._reserved - time.monotonic())
 
 
 class Caller:
@@ -432,8 +451,7 @@ class Caller:
                 answer = yield from read_answer(call, connection, self._progress)
                 return self._accept(call, answer, parse)
 
-        is_upload = call.upload_time and call.line is Line.USUAL and not call.waits
-        return self._upload(call, attempt) if is_upload else self._repeat(call, attempt)
+        return self._upload(call, attempt) if call.is_upload else self._repeat(call, attempt)
 
     def open_stream(self, call: Call) -> Steps[tuple[Endpoint, Connection]]:
         """Makes a call, and leaves the body of its successful answer unread."""
@@ -522,9 +540,12 @@ class Caller:
             endpoint = self._current
             try:
                 credentials = self.credentials.held
-                if may_have_paused or not credentials:
+                if upload:
+                    credentials = yield from self._admit_upload(call, upload, attempts)
+                elif may_have_paused or not credentials:
                     credentials = yield from self.credentials.get(min(self._timeout, attempts.timeout()))
                     yield from attempts.admit(line, self._progress)
+                attempts.start(self._progress)
                 if len(self._endpoints) > 1:
                     endpoint = yield from self._endpoint_for(call, attempts)
 
@@ -533,6 +554,8 @@ class Caller:
                 while True:
                     call.traceparent = self._trace_context()
                     sent_at = time.monotonic()
+                    if upload and len(self._endpoints) > 1:
+                        upload.is_frozen = partial(self._is_frozen, endpoint, call, sent_at + limits.SILENCE_MAX)
                     try:
                         return (yield from attempt(endpoint, attempts))
                     except (Denied, InvalidRequest) as refusal:
@@ -549,7 +572,15 @@ class Caller:
                         if type(refusal) in corrected or not self._correct(refusal, credentials, attempts):
                             raise
                         corrected.add(type(refusal))
-                        if refusal.code == "AccessDenied":
+                        if upload and type(refusal) is Denied:
+                            upload.leave()
+                            upload.goes_first = True
+                            yield from self.credentials.get(attempts.timeout(), was_refused=True)
+                            credentials = yield from self._admit_upload(call, upload, attempts)
+                            attempts.start(self._progress)
+                            if len(self._endpoints) > 1:
+                                endpoint = yield from self._endpoint_for(call, attempts)
+                        elif refusal.code == "AccessDenied":
                             credentials = yield from self.credentials.get(attempts.timeout(), was_refused=True)
                     self._identify(call, attempts)
             except K2VError as error:
@@ -564,6 +595,29 @@ class Caller:
                 attempts.raise_if_final(error, self._knows_cluster)
             if attempts.failures % len(self._endpoints) == 0:
                 yield attempts.pause()
+
+    def _admit_upload(self, call: Call, upload: Upload, attempts: Attempts) -> Steps[Credentials]:
+        """Waits until an upload has both credentials and a place in line, and returns the credentials.
+
+        The upload gives up its place while it waits for the function for credentials. Otherwise the uploads in line
+        would wait for the function one after another, or time out with an error that does not name the function.
+        """
+        while True:
+            # The wait for credentials counts as time in line, or else many renewals would use up the deadline.
+            since = time.monotonic()
+            if not self.credentials.held:
+                upload.leave()
+                yield from self.credentials.get(min(self._timeout, attempts.timeout()))
+                attempts.ready_at = time.monotonic()
+            yield from attempts.admit(upload, self._progress, since)
+            if credentials := self.credentials.held:
+                break
+
+        if not attempts.has_started:
+            # An id that has aged in the line may expire before the call's deadline.
+            self._identify(call, attempts)
+            yield Progress(call.upload_time)
+        return credentials
 
     def _correct(self, refusal: K2VError, credentials: Credentials, attempts: Attempts) -> bool:
         """Learns from a refusal, and returns whether another copy of the call may be accepted."""

@@ -49,7 +49,7 @@ class CredentialSource:
             raise
         except Exception as error:
             reraise_if_from_handler(error)
-            raise Unavailable(f"there are no credentials: {error!r}", code="NoCredentials") from error
+            raise Unavailable(f"the function for credentials has failed: {error!r}", code="NoCredentials") from error
 
     def get_now(self) -> Credentials:
         """For the methods that make no request, and are therefore not awaited."""

@@ -10,9 +10,11 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 
 from . import _limits as limits
-from ._effects import Join, Steps
+from ._effects import Join, Steps, Watchdog, bounded
+from ._errors import Unavailable
 from ._signals import reraise_if_from_handler
 
 
@@ -22,18 +24,32 @@ class Upload:
     def __init__(self, line: "UploadLine", size: int) -> None:
         self.line = line
         self.size = size
+        self.is_frozen: Watchdog | None = None
+        """Checks the endpoint of the attempt in flight. `None` if there is no such attempt, or only one endpoint."""
+        self.goes_first = False
+        """Whether the upload joins the line at its head, because it only left to renew refused credentials."""
+        self.at_head = Future[None]()
+        """Done when no other upload is waiting ahead of this upload."""
 
     def enter(self, time_left: Callable[[], float]) -> Steps[bool]:
-        """Waits until the upload may start. Returns false if `time_left` reaches zero first."""
+        """Waits until the upload may start. Returns false if `time_left` reaches zero first.
+
+        The upload at the head of the line also checks whether the uploads in flight are stuck at a frozen node. They
+        cannot check that themselves, because they may be blocked in a `Send`.
+        """
         turn = self.line.join(self)
         if turn.done():
             return True
         while not turn.done() and (seconds := time_left()):
+            is_at_head = self.at_head.done()
             try:
-                yield Join(turn, seconds)
+                yield Join(turn, min(seconds, limits.SILENCE_MAX)) if is_at_head else Join(self.at_head, seconds)
             except TimeoutError as error:
                 # Progress of other calls may have extended the time.
                 reraise_if_from_handler(error)
+                if is_at_head:
+                    with suppress(Unavailable):
+                        yield from bounded(self.line.release_frozen(turn), time.monotonic() + time_left(), Unavailable)
         return turn.done() and time_left() > 0
 
     def leave(self, is_delivered: bool = False) -> None:
@@ -64,7 +80,10 @@ class UploadLine:
             if upload in self._admitted_at:
                 turn.set_result(None)
             else:
+                upload.at_head = Future()
                 self._waiting[upload] = turn
+                self._waiting.move_to_end(upload, last=not upload.goes_first)
+                upload.goes_first = False
                 self._admit_waiting()
         return turn
 
@@ -73,9 +92,11 @@ class UploadLine:
         if self.is_inherited:
             return
         with self._lock:
+            upload.is_frozen = None
             self._waiting.pop(upload, None)
             was_half_full = self._bytes_in_flight() >= self._window // 2
             if (admitted_at := self._admitted_at.pop(upload, None)) is None:
+                self._admit_waiting()
                 return
 
             if not is_delivered or time.monotonic() - admitted_at > limits.UPLOAD_TIME_TARGET:
@@ -85,6 +106,17 @@ class UploadLine:
                 self._window += upload.size
             self._admit_waiting()
 
+    def release_frozen(self, turn: Future[None]) -> Steps[None]:
+        """Stops counting uploads whose endpoint is frozen, until `turn` is done. Their attempts go on.
+
+        A plain write stays with a frozen node until its timeout, and would block the window meanwhile.
+        """
+        for upload in list(self._admitted_at):
+            is_frozen = upload.is_frozen
+            # The upload may begin another attempt during the probe.
+            if not turn.done() and is_frozen and (yield from is_frozen()) and upload.is_frozen is is_frozen:
+                upload.leave()
+
     def _bytes_in_flight(self) -> int:
         return sum(upload.size for upload in list(self._admitted_at))
 
@@ -93,3 +125,10 @@ class UploadLine:
             upload, turn = self._waiting.popitem(last=False)
             self._admitted_at[upload] = time.monotonic()
             turn.set_result(None)
+            self._wake(upload)
+        if head := next(iter(self._waiting), None):
+            self._wake(head)
+
+    def _wake(self, upload: Upload) -> None:
+        if not upload.at_head.done():
+            upload.at_head.set_result(None)

@@ -9,21 +9,49 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::call::Call;
+
 /// The deadline of one call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadline {
-    pub(super) began: Instant,
+    began: Instant,
+    /// When the call began, or when it last received credentials that it had waited for as an upload.
+    pub(super) ready_at: Instant,
     /// The time in line that does not count.
     excused: Duration,
     allowed: Duration,
+    /// The part of `allowed` that is set aside for sending the body, until the upload starts.
+    reserved: Duration,
 }
 
 impl Deadline {
     pub(super) fn after(allowed: Duration) -> Self {
         Self {
             began: Instant::now(),
+            ready_at: Instant::now(),
             excused: Duration::ZERO,
             allowed,
+            reserved: Duration::ZERO,
+        }
+    }
+
+    /// Sets aside the time beyond `base` if `call` is an upload. That time is meant for sending the
+    /// body, so the upload must not spend it waiting for credentials.
+    pub(super) fn reserving_for(self, call: &Call, base: Duration) -> Self {
+        if !call.is_upload() {
+            return self;
+        }
+        Self {
+            reserved: self.allowed.saturating_sub(base),
+            ..self
+        }
+    }
+
+    /// Returns this deadline with the time that [`Self::reserving_for`] has set aside.
+    pub(super) fn without_reserve(self) -> Self {
+        Self {
+            reserved: Duration::ZERO,
+            ..self
         }
     }
 
@@ -32,7 +60,7 @@ impl Deadline {
     }
 
     pub(super) fn time_left(self) -> Duration {
-        self.allowed.saturating_sub(self.elapsed())
+        self.allowed.saturating_sub(self.elapsed() + self.reserved)
     }
 
     /// The deadline of a call that has stood in line since `queued_at`.

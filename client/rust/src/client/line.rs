@@ -4,12 +4,15 @@
 //! program could deadlock: the loop over a `buffered` stream does not poll that stream's calls
 //! while it awaits another one.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::pin::pin;
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument;
 
 use crate::call::{Call, Line};
@@ -17,8 +20,10 @@ use crate::client::K2vClient;
 use crate::client::deadline::Deadline;
 use crate::client::renewal::{AttemptRules, Attempted};
 use crate::client::uploads::{UploadLine, UploadPlace};
+use crate::credentials::Need;
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::Error;
+use crate::sign::Signer;
 use crate::{limits, outage, trace};
 
 #[derive(Debug)]
@@ -29,11 +34,18 @@ pub(super) struct Lines {
 }
 
 /// What an attempt holds while it is under way.
-enum Place<'a> {
+pub(super) enum Place<'a> {
     Call {
         _permit: Option<SemaphorePermit<'a>>,
     },
     Upload(UploadPlace<'a>),
+}
+
+impl Call {
+    /// Returns whether the call waits in the [`UploadLine`].
+    pub(super) fn is_upload(&self) -> bool {
+        self.held.is_none() && matches!(self.line, Line::Usual) && !self.upload_time().is_zero()
+    }
 }
 
 impl Lines {
@@ -51,7 +63,7 @@ impl Lines {
             // A call that waits for a change would keep the others out.
             (Some(_), _) => None,
             (None, Line::Leases) => self.leases.acquire().await.ok(),
-            (None, Line::Usual) if call.upload_time().is_zero() => self.usual.acquire().await.ok(),
+            (None, Line::Usual) if !call.is_upload() => self.usual.acquire().await.ok(),
             (None, Line::Usual) => return Place::Upload(self.uploads.enter(call.body.len()).await),
         };
         Place::Call { _permit: permit }
@@ -75,9 +87,10 @@ impl K2vClient {
         let call = call.clone();
         let queued = *deadline;
         let attempt = Box::pin(async move {
-            let (place, admitted) = client.take_place(&call, queued).await?;
+            let turn = client.inner.lines.enter(&call);
+            let (place, mut admitted) = client.await_turn(turn, Instant::now(), queued).await?;
             let attempted = client
-                .attempt_signed(call, rules, admitted, may_share)
+                .attempt_signed(call, rules, &place, &mut admitted, may_share)
                 .await;
             if let (Place::Upload(upload), Ok(Attempted { answer, .. })) = (place, &attempted)
                 && matches!(answer, Ok(_) | Err(Error::PreconditionFailed(_)))
@@ -126,23 +139,85 @@ impl K2vClient {
         })
     }
 
-    /// Waits for a place in the call's line. Returns it with the deadline that holds afterwards.
-    async fn take_place(
+    /// Returns the signer for an attempt that holds `place`.
+    ///
+    /// An upload releases its place while it waits for the function for credentials, and then waits
+    /// for the place again. Otherwise the uploads in line would wait for the function one after
+    /// another, or time out with an error that does not name the function.
+    pub(super) async fn signer_in_line(
         &self,
+        mut need: Need,
+        place: &Place<'_>,
+        deadline: &mut Deadline,
+    ) -> Result<Arc<Signer>, Error> {
+        let credentials = &self.inner.credentials;
+        let Place::Upload(upload) = place else {
+            return credentials
+                .get(need, deadline.time_left(), || self.now())
+                .await;
+        };
+
+        loop {
+            if let Some(signer) = credentials.held_for(need) {
+                *deadline = deadline.without_reserve();
+                return Ok(signer);
+            }
+            upload.release();
+            // The wait counts as time in line, or else many renewals would use up the deadline.
+            let released_at = Instant::now();
+            credentials
+                .get(need, deadline.time_left(), || self.now())
+                .await?;
+            deadline.ready_at = Instant::now();
+            ((), *deadline) = self
+                .await_turn(upload.acquire(), released_at, *deadline)
+                .await?;
+            need = Need::Any;
+        }
+    }
+
+    /// Releases the place of an upload if other uploads are waiting, and its endpoint is silent while
+    /// another endpoint responds. Never returns.
+    ///
+    /// A plain write stays with a frozen node until its timeout, and would block the window meanwhile.
+    pub(super) async fn release_if_silent(
+        &self,
+        place: &Place<'_>,
+        chosen: ChosenEndpoint<'_>,
         call: &Call,
+    ) -> Infallible {
+        if let Place::Upload(upload) = place
+            && self.inner.endpoints.are_several()
+        {
+            while !upload.has_waiters() {
+                sleep(limits::SILENCE_MAX).await;
+            }
+            // Boxed, so that the futures of other calls do not grow.
+            Box::pin(self.until_silent(chosen, call)).await;
+            upload.release();
+        }
+        pending().await
+    }
+
+    /// Waits for `turn`, the place of a call that has been in line since `queued_at`. Returns the
+    /// place with the deadline that holds afterwards.
+    async fn await_turn<T>(
+        &self,
+        turn: impl Future<Output = T>,
+        queued_at: Instant,
         deadline: Deadline,
-    ) -> Result<(Place<'_>, Deadline), Error> {
+    ) -> Result<(T, Deadline), Error> {
         // One future for all rounds, so that the call keeps its position.
-        let mut turn = pin!(self.inner.lines.enter(call));
+        let mut turn = pin!(turn);
         if let Some(place) = turn.as_mut().now_or_never() {
             return Ok((place, deadline));
         }
 
-        let queued_at = Instant::now();
         let current = || deadline.in_line(queued_at, &self.inner.progress);
+        let time_left = || current().without_reserve().time_left();
         loop {
-            let place = timeout(current().time_left(), &mut turn).await;
-            if current().time_left().is_zero() {
+            let place = timeout(time_left(), &mut turn).await;
+            if time_left().is_zero() {
                 return Err(Error::Busy);
             }
             if let Ok(place) = place {

@@ -34,7 +34,7 @@ impl K2vClient {
             .min(allowed.saturating_sub(wait) / limits::COPIES_MIN)
             + wait;
 
-        let mut deadline = Deadline::after(allowed);
+        let mut deadline = Deadline::after(allowed).reserving_for(call, policy.deadline);
         let mut throttle = Throttle::of_call(policy).at_most(call.patience);
 
         let is_repetition = call.repeated_id.is_some();

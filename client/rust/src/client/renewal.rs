@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 
 use crate::call::Call;
 use crate::client::deadline::Deadline;
+use crate::client::line::Place;
 use crate::client::{CallResponse, K2vClient};
 use crate::credentials::Need;
 use crate::endpoint_pool::ChosenEndpoint;
@@ -43,9 +44,11 @@ impl K2vClient {
         &self,
         mut call: Call,
         rules: AttemptRules,
-        deadline: Deadline,
+        place: &Place<'_>,
+        deadline: &mut Deadline,
         may_share: bool,
     ) -> Result<Attempted<'_>, Error> {
+        let mut signer = self.signer_in_line(Need::Any, place, deadline).await?;
         let id = call.id.take();
         let id = id.map(|id| id.get_or_init(|| self.request_id()).clone());
         if let Some(id) = &id {
@@ -53,7 +56,6 @@ impl K2vClient {
         }
 
         let mut has_renewed = false;
-        let mut signer = self.await_signer(deadline.time_left()).await?;
         loop {
             if call
                 .bound_key_id
@@ -76,14 +78,18 @@ impl K2vClient {
             if !call.upload_time().is_zero() {
                 self.inner
                     .progress
-                    .record_upload(deadline.began, call.upload_time());
+                    .record_upload(deadline.ready_at, call.upload_time());
             }
             let rules = AttemptRules {
                 silence_max: rules.silence_max.min(deadline.time_left()),
                 ..rules
             };
             call.may_be_sent = Arc::default();
-            let mut answer = self.attempt(chosen, &call, rules, may_share).await;
+            let mut answer = tokio::select! {
+                biased;
+                answer = self.attempt(chosen, &call, rules, may_share) => answer,
+                never = self.release_if_silent(place, chosen, &call) => match never {},
+            };
 
             if let Err(error) = &answer
                 && self.inner.credentials.renew_after(error, &signer)
@@ -98,7 +104,7 @@ impl K2vClient {
                 } else if has_waited || !has_renewed {
                     trace::repetition(error, Duration::ZERO);
                     has_renewed = true;
-                    signer = self.await_new_signer(deadline.time_left()).await?;
+                    signer = self.signer_in_line(Need::Renewed, place, deadline).await?;
                     continue;
                 }
             }
@@ -126,7 +132,7 @@ impl K2vClient {
                 {
                     trace::repetition(&error, Duration::ZERO);
                     has_renewed = true;
-                    signer = self.await_new_signer(Duration::MAX).await?;
+                    signer = self.await_new_signer().await?;
                 }
                 opened => return opened,
             }
@@ -139,10 +145,10 @@ impl K2vClient {
     }
 
     /// Returns the signer for the repetition of a request whose credentials were refused.
-    async fn await_new_signer(&self, time_left: Duration) -> Result<Arc<Signer>, Error> {
+    async fn await_new_signer(&self) -> Result<Arc<Signer>, Error> {
         let credentials = &self.inner.credentials;
         credentials
-            .get(Need::Renewed, time_left, || self.now())
+            .get(Need::Renewed, Duration::MAX, || self.now())
             .await
     }
 }

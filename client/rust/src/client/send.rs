@@ -67,7 +67,8 @@ impl K2vClient {
             // A poll is silent by design, so its timeout and its attempts bound it.
             Some(_) => Duration::MAX,
             None => policy.deadline.saturating_add(call.upload_time()),
-        });
+        })
+        .reserving_for(call, policy.deadline);
         let mut throttle = Throttle::of_call(policy);
 
         loop {

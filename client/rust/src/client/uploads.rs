@@ -28,14 +28,13 @@ impl UploadLine {
 
     /// Waits until an upload of `bytes` may start. Uploads start in the order of their arrival.
     pub(super) async fn enter(&self, bytes: usize) -> UploadPlace<'_> {
-        let (wake, turn) = oneshot::channel();
         let place = UploadPlace {
             line: self,
-            ticket: self.state().join(Waiting { bytes, wake }),
+            ticket: self.state().new_ticket(),
+            bytes,
             is_delivered: false,
         };
-        // This cannot fail, because only dropping `place` discards the sender.
-        _ = turn.await;
+        place.acquire().await;
         place
     }
 
@@ -48,10 +47,31 @@ impl UploadLine {
 pub(super) struct UploadPlace<'a> {
     line: &'a UploadLine,
     ticket: u64,
+    bytes: usize,
     is_delivered: bool,
 }
 
 impl UploadPlace<'_> {
+    /// Waits until the window has room. After [`Self::release`], the upload goes ahead of the
+    /// uploads that arrived after it.
+    pub(super) async fn acquire(&self) {
+        let (wake, turn) = oneshot::channel();
+        let bytes = self.bytes;
+        self.line.state().join(self.ticket, Waiting { bytes, wake });
+        // This cannot fail, because only releasing or dropping the place discards the sender.
+        _ = turn.await;
+    }
+
+    /// Stops counting the upload against the window, although its attempt goes on.
+    pub(super) fn release(&self) {
+        self.line.state().remove(self.ticket, false);
+    }
+
+    /// Returns whether any upload is waiting for room in the window.
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.line.state().waiting.is_empty()
+    }
+
     /// Frees the place after an answer which proves that a node has received the whole body.
     pub(super) fn leave_delivered(mut self) {
         self.is_delivered = true;
@@ -87,13 +107,15 @@ struct InFlight {
 }
 
 impl State {
-    /// Adds an upload to the line, and returns its ticket.
-    fn join(&mut self, upload: Waiting) -> u64 {
-        let ticket = self.next_ticket;
+    fn new_ticket(&mut self) -> u64 {
         self.next_ticket += 1;
+        self.next_ticket
+    }
+
+    /// Adds an upload to the line, at the position that its ticket gives it.
+    fn join(&mut self, ticket: u64, upload: Waiting) {
         self.waiting.insert(ticket, upload);
         self.admit_waiting();
-        ticket
     }
 
     /// Removes an upload, and resizes the window if the upload was in flight.

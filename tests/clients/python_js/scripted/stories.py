@@ -2,6 +2,7 @@
 
 import base64
 import json
+import math
 from functools import partial
 from itertools import pairwise, permutations, product
 
@@ -1338,6 +1339,60 @@ def uploads_to_a_silent_store_end_after_one_deadline(client: Client) -> None:
     assert max(outcomes[-1].at for outcomes in trial.outcomes) - 1 <= 8 + OVERRUN
     assert trial.results.count("unknown") == len(trial.node.attempts) < 40
     assert set(trial.results) == {"unavailable", "unknown"}
+
+
+def upload_to_a_frozen_node_does_not_block_the_window(client: Client) -> None:
+    large = step("insert", "a", "x" * (128 << 10))
+
+    # Either a read makes the client fail over, or the client makes no calls but uploads.
+    for upload, reads in product([step("set", "b", "x" * 30_000), large], [burst(step("get", "a"), 1, at=0.7), []]):
+        node = Node(items=ITEMS).outage("frozen", start=0.5, endpoint=0)
+        trial = client.run(node, step("sleep", 0.6), large, beside=[*reads, *burst(upload, 10, at=4)], endpoints=3)
+        assert all(not outcomes[-1].error and outcomes[-1].at < 7 for outcomes in trial.outcomes[1:])
+        assert trial.last.error == "unknown" and trial.last.at > 40, "the plain write still waits for its answer"
+
+    # An upload to a node that is merely slow keeps its place.
+    node = Node([Late(10)])
+    trial = client.run(node, large, beside=burst(large, 1), endpoints=3)
+    assert not any(outcomes[-1].error for outcomes in trial.outcomes) and node.attempts[1].at >= 10
+
+    node = Node()
+    node.uplink = 32_000
+    trial = client.run(node, beside=burst(large, 12), endpoints=3)
+    assert not any(outcomes[-1].error for outcomes in trial.outcomes)
+    assert all(earlier.answered_at <= later.at for earlier, later in pairwise(node.attempts))
+
+
+def uploads_wait_for_credentials_together(client: Client) -> None:
+    def run(node: Node, call: dict, backend: list, cold: bool) -> Trial:
+        return client.run(node, beside=burst(call, 20), cold=cold, deadline=6, renewable=True, backend=backend)
+
+    def failures(trial: Trial) -> list[float]:
+        """Checks that each upload has failed for lack of credentials, and returns the seconds that each took."""
+        ends = [outcomes[-1] for outcomes in trial.outcomes[1:]]
+        assert all(end.error == "unavailable" and "credentials" in end.message.lower() for end in ends), ends
+        return sorted(end.at - 1 for end in ends)
+
+    for call in (step("insert", "a", "x" * (128 << 10)), step("set", "a", "x" * 100_000)):
+        # The time that an upload gets for its size is not spent on a function that hangs or fails slowly.
+        for answer, calls_max in [((1000, "works"), 1), ((2.5, "fails"), 3)]:
+            trial = run(Node(), call, [answer] * 99, cold=True)
+            assert failures(trial)[-1] <= 6 + OVERRUN and not trial.node.attempts
+            assert sum(text == "asked" for _, text in trial.notes) <= calls_max
+
+        # The credentials expire while uploads are in line. Only the uploads that were sent get time for their size.
+        node = Node().outage("expired", start=0.5)
+        trial = run(node, call, [(0, "works"), *[(1000, "works")] * 9], cold=False)
+        seconds = failures(trial)
+        assert len(node.attempts) <= 4 and seconds[-5] <= 6 + OVERRUN
+        assert seconds[-1] <= 6 + len(node.attempts[0].request.body) / (8 << 10) + OVERRUN
+
+        # Neither a slow function nor many renewals fail an upload on a slow link.
+        for uplink, token_life in [(20_000, math.inf), (50_000, 20)]:
+            node = Node()
+            node.uplink, node.token_life = uplink, token_life
+            trial = run(node, call, [(5, "works"), *[(0.5, "works")] * 99], cold=True)
+            assert not any(outcomes[-1].error for outcomes in trial.outcomes[1:])
 
 
 def pipelines_have_a_bounded_size(client: Client) -> None:
