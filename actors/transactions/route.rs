@@ -7,13 +7,13 @@ use crate::batch_gate::BatchGate;
 use crate::early::{ForwardedCalls, Forwarder, is_distant};
 use crate::shell::changes::LeaderChanges;
 use crate::shell::settlement::finish_idle_proposals;
-use crate::shell::{LeaderQueues, enqueue, wait_while};
+use crate::shell::{LeaderQueues, enqueue, wait_at_most};
 use crate::succession::LeaderRole;
 use crate::take::TakeQueues;
 use crate::take_waiter::{TakeWaiter, WaiterLines};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use troupe_base::ids::{BucketId, NodeId, Partition, ShardIndex};
 use troupe_base::limits::{
     COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, LEADER_RESTARTS_MAX, PING_INTERVAL_MS, STALL_WAIT_S,
@@ -303,8 +303,8 @@ impl Transactions {
         let router = &self.router;
         let finder = self.leaders.finder();
         let first = || finder.succession(router, &router.layout(), shard).first();
-        let end = Instant::now() + Duration::from_millis(PING_INTERVAL_MS);
-        wait_while(end, || first() == Some(yielded)).await;
+        let limit = Duration::from_millis(PING_INTERVAL_MS);
+        wait_at_most(limit, || first() == Some(yielded)).await;
     }
 
     /// Asks one leader: this node, another one, or another one through a relay.

@@ -382,6 +382,11 @@ fn submit(
     }
 }
 
+/// Waits while `holds` returns true, but no longer than `limit`.
+pub(super) async fn wait_at_most(limit: Duration, holds: impl Fn() -> bool) {
+    wait_while(Instant::now() + limit, holds).await;
+}
+
 /// Waits until `end` at most.
 pub(super) async fn wait_while(end: Instant, holds: impl Fn() -> bool) {
     while Instant::now() < end && holds() {
