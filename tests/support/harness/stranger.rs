@@ -18,7 +18,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-const WIRE_VERSION: u8 = 11;
+const WIRE_VERSION: u8 = 12;
 
 /// What comes before the 32 bytes of an Ed25519 key (RFC 8410).
 const PUBLIC_KEY_PREFIX: &str = "302a300506032b6570032100";
