@@ -28,9 +28,18 @@ fn fill(client: &Client) {
     }
 }
 
-/// Each partition gets one call, so that each call finds its pages absent.
-fn call_once_each(client: &Client) {
+/// Drops the pages of `file` that no process has mapped from the page cache.
+fn evict(file: &File) {
+    fadvise(file, 0, None, Advice::DontNeed).expect("its pages are dropped");
+}
+
+/// Makes one call for each partition, so that no earlier call has mapped the partition's pages.
+///
+/// The `stores` are evicted from the page cache before each call, because a node's background
+/// verification of all pages reads them into the cache.
+fn call_once_each(client: &Client, stores: &[File]) {
     for partition in 0..PARTITIONS {
+        stores.iter().for_each(evict);
         let pk = &format!("p{partition}");
         let item = partition / 8 % 8;
         let sk = &item.to_string();
@@ -96,6 +105,7 @@ fn only_readers_wait(nodes: usize) {
     (0..nodes).for_each(|at| cluster.stop(at));
     // The program's own pages must not fault.
     fs::read(program()).expect("the program is readable");
+    let mut stores = Vec::new();
     for at in 0..nodes {
         let file = File::open(find(cluster.home(at).path(), "data.mdb").expect("a store"))
             .expect("it is readable");
@@ -104,14 +114,15 @@ fn only_readers_wait(nodes: usize) {
             matches!(kind, 0xEF53 | 0x5846_5342),
             "the temporary directory is neither on ext4 nor on XFS"
         );
-        fadvise(&file, 0, None, Advice::DontNeed).expect("its pages are dropped");
+        evict(&file);
+        stores.push(file);
     }
     (0..nodes).for_each(|at| cluster.start_node(at));
     (0..nodes).for_each(|at| cluster.wait_until_served(at));
     let before: Vec<_> = (0..nodes)
         .map(|at| faults(cluster.node(at).pid()))
         .collect();
-    call_once_each(&cluster.client(0));
+    call_once_each(&cluster.client(0), &stores);
     for (at, before) in before.iter().enumerate() {
         let mut after = faults(cluster.node(at).pid());
         assert!(
