@@ -51,6 +51,14 @@ impl Voter {
         self.sent_envelope("Turn").message
     }
 
+    /// Makes node 1 grant `prepare` and the following request, so that the command is chosen.
+    fn finish_turn(&mut self, prepare: DecreeMessage) {
+        let promise = crate::decree::Acceptor::default().answer(prepare).unwrap();
+        self.receive(1, ControlMessage::Decree(promise))
+            .granted_by(&[1], "Accept");
+        assert_eq!(self.told("Decided"), [1, 2]);
+    }
+
     /// Runs the write that the last step began and all waiting jobs, on a disk that refuses every
     /// write that needs space.
     fn run_on_full_disk(&mut self) {
@@ -106,6 +114,43 @@ fn the_command_after_a_refused_command_draws_a_new_ticket() {
     let promise = crate::decree::Acceptor::default().answer(request).unwrap();
     voter.receive(1, ControlMessage::Decree(promise));
     assert_eq!(voter.announced(), waits(3));
+}
+
+#[test]
+fn a_queued_command_goes_ahead_of_commands_that_arrived_later() {
+    let mut voter = Voter::new();
+    let request = voter.command(create_key(KEY, "key")).request("Prepare");
+    voter.receive(1, waits(2));
+    voter.command(Command::DeleteKey { id: KEY });
+    voter.receive(2, waits(4));
+
+    voter.finish_turn(request);
+    assert_eq!(voter.announced(), waits(3));
+    assert_eq!(voter.told("Prepare"), []);
+    assert_eq!(voter.receive(1, waits(5)).told("Prepare"), [1, 2]);
+}
+
+#[test]
+fn a_queued_command_stays_behind_commands_that_arrived_earlier() {
+    let mut voter = Voter::new();
+    let request = voter.command(create_key(KEY, "key")).request("Prepare");
+    voter.receive(1, waits(2)).receive(2, waits(3));
+    voter.command(Command::DeleteKey { id: KEY });
+
+    voter.finish_turn(request);
+    assert_eq!(voter.announced(), waits(4));
+}
+
+#[test]
+fn a_node_does_not_take_two_turns_in_a_row_while_a_peer_waits() {
+    let mut voter = Voter::new();
+    let request = voter.command(create_key(KEY, "key")).request("Prepare");
+    voter.command(Command::DeleteKey { id: KEY });
+    voter.receive(1, waits(100)).receive(2, waits(102));
+
+    voter.finish_turn(request);
+    assert_eq!(voter.announced(), waits(101));
+    assert_eq!(voter.told("Prepare"), []);
 }
 
 #[test]
