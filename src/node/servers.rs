@@ -270,11 +270,17 @@ impl Certificates {
                     "SIGHUP: {} is in use from now on",
                     certificate.path().display()
                 ),
-                Err(error) => log::error!("SIGHUP: the previous certificate stays in use: {error}"),
+                Err(error) => log::error!(
+                    "SIGHUP: the previous certificate stays in use: {error}. {CERTIFICATE_ADVICE}, and send SIGHUP again"
+                ),
             }
         }
     }
 }
+
+/// The advice that is logged when a certificate cannot be reloaded.
+const CERTIFICATE_ADVICE: &str =
+    "Install a complete, valid certificate and its matching key as files that the node can read";
 
 /// Reloads `certificate` whenever its file differs from the certificate in use.
 ///
@@ -302,7 +308,10 @@ async fn reload_on_change(certificate: Arc<Certificate>) {
             Some(Err(error)) => {
                 let error = error.to_string();
                 if logged_error.as_ref() != Some(&error) {
-                    log::warn!("{path} has changed, but cannot be used yet: {error}");
+                    log::warn!(
+                        "{path} has changed, but cannot be used yet: {error}. The previous certificate stays in use. \
+                         {CERTIFICATE_ADVICE}; the node then loads them automatically"
+                    );
                 }
                 logged_error = Some(error);
             }

@@ -160,6 +160,17 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
         secure.reload("the previous certificate stays in use");
         get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
     }
+    // A file that is only half written.
+    let half = &new.certificate[..new.certificate.len() / 2];
+    secure.node.home.write("cert.pem", half);
+    secure.reload("the previous certificate stays in use");
+    for text in [
+        "cert.pem: the file is incomplete",
+        "key.pem: the private key does not match the certificate",
+        "Install a complete, valid certificate",
+    ] {
+        wait_for_text(text, || secure.node.log());
+    }
     // One that has expired, with its key.
     Signed::valid_until(2020).install(secure.node.home.path());
     secure.reload("the previous certificate stays in use");

@@ -24,7 +24,7 @@ use troupe_config::{Secret, SecretFileError, TlsFiles};
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     /// The certificate file cannot be read or parsed.
-    #[error("{}: {source}", .path.display())]
+    #[error("{}: {}", .path.display(), describe_pem(.source, "certificate"))]
     Certificate { path: PathBuf, source: pem::Error },
     /// The key file cannot be read.
     #[error("{}: {source}", .path.display())]
@@ -33,7 +33,7 @@ pub enum CertificateError {
         source: SecretFileError,
     },
     /// The key file contains no key.
-    #[error("{}: {source}", .path.display())]
+    #[error("{}: {}", .path.display(), describe_pem(.source, "private key"))]
     Key { path: PathBuf, source: pem::Error },
     /// The certificate has expired or is not valid yet.
     #[error("{}: the certificate is valid from {from} to {to}, and not now", .path.display())]
@@ -43,11 +43,37 @@ pub enum CertificateError {
         to: Timestamp,
     },
     /// The key does not match the certificate, or its type is not supported.
-    #[error("{} and {}: {source}", .files.cert.display(), .files.key.display())]
+    #[error("{} and {}: {}", .files.cert.display(), .files.key.display(), describe_pair(.source))]
     Pair {
         files: TlsFiles,
         source: rustls::Error,
     },
+}
+
+/// Describes why a PEM file yields no `item`. The library's own messages print parts of the file as
+/// lists of bytes.
+fn describe_pem(error: &pem::Error, item: &str) -> String {
+    match error {
+        pem::Error::MissingSectionEnd { .. } => {
+            "the file is incomplete: a BEGIN line has no matching END line".to_owned()
+        }
+        pem::Error::IllegalSectionStart { .. } => {
+            "the file is incomplete or damaged: a BEGIN line is malformed".to_owned()
+        }
+        pem::Error::Base64Decode(_) => "the file is damaged: it contains invalid base64".to_owned(),
+        pem::Error::NoItemsFound => format!("the file contains no {item} in PEM format"),
+        other => other.to_string(),
+    }
+}
+
+/// Describes why a certificate and a key cannot be used together.
+fn describe_pair(error: &rustls::Error) -> String {
+    match error {
+        rustls::Error::InconsistentKeys(rustls::InconsistentKeys::KeyMismatch) => {
+            "the private key does not match the certificate".to_owned()
+        }
+        other => other.to_string(),
+    }
 }
 
 /// The certificate of a listener and its key.
