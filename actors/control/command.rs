@@ -450,10 +450,16 @@ pub enum ControlError {
     NotStored(#[source] CommitError),
     /// The store failed while it wrote the change. The node stops serving, and the outcome is known
     /// after its next start.
-    #[error("the change may or may not have been made: {0}")]
+    #[error(
+        "the change may or may not have been made: {0}. Check the state before you repeat the \
+         command"
+    )]
     Unknown(#[source] PersistError),
     /// The node is stopping; whether the change was made is unknown.
-    #[error("the node is stopping; the change may or may not have been made")]
+    #[error(
+        "the node is stopping; the change may or may not have been made. Check the state before \
+         you repeat the command"
+    )]
     Stopped,
 }
 

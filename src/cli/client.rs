@@ -38,6 +38,11 @@ struct Socket {
     _short: ShortPath,
 }
 
+/// The next step after a call whose outcome is unknown. The check comes first, because repeating a
+/// command such as `key create` would make its change twice.
+const UNKNOWN_OUTCOME_ADVICE: &str = "If the command makes a change, check for the change with the matching `list` or \
+    `info` command, such as `troupe bucket list`, and run the command again if the change is missing";
+
 /// A call failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClientError {
@@ -60,11 +65,13 @@ pub(super) enum ClientError {
         "the answer is not HTTP: check that --endpoint names the admin port, with https if that has a certificate"
     )]
     NotHttp,
-    #[error("the connection to the node broke off, and the outcome of the call is unknown: {0}")]
+    #[error(
+        "the connection to the node broke off, and the outcome of the call is unknown: {0}. {UNKNOWN_OUTCOME_ADVICE}"
+    )]
     Broken(String),
     #[error(
         "the node does not answer, and the outcome of the call is unknown: check whether its process is stopped or hangs, \
-         and the network to it"
+         and the network to it. {UNKNOWN_OUTCOME_ADVICE}"
     )]
     Silent,
     #[error("the arguments are too long for one request")]
